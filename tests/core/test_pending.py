@@ -1,6 +1,7 @@
 """Operations release their share of the limits exactly once, and large ones get time for their transfers."""
 
 import pytest
+from support.nodes import ManualStep
 
 from zdynamo.core.congestion import LARGE_BYTES, Congestion
 from zdynamo.core.pending import Operation, Pending
@@ -11,15 +12,20 @@ from zdynamo.core.timers import Timers
 class Timeouts(list):
     """A handler that lists the operations that have timed out."""
 
-    def on_timeout(self, operation, placement, now):
+    def on_timeout(self, operation):
         self.append(operation)
         return []
 
 
 @pytest.fixture
-def pending():
+def step():
+    return ManualStep()
+
+
+@pytest.fixture
+def pending(step):
     """A table without a throttle, which only a successful operation would need."""
-    return Pending(first_number=0, throttle=None, timer=Timers().add(), congestion=Congestion())
+    return Pending(step, first_number=0, throttle=None, timer=Timers().add(), congestion=Congestion())
 
 
 def add(pending, *, size=10, requests=1, deadline_at_ms=5_000):
@@ -68,7 +74,7 @@ def test_the_node_is_full_at_either_limit(pending, requests, size, is_full):
     ],
 )
 def test_a_transfer_delay_postpones_a_timeout_once_and_never_past_a_clients_deadline(
-    pending, size, is_answered, deadline_at_ms, due_ms
+    step, pending, size, is_answered, deadline_at_ms, due_ms
 ):
     operation = add(pending, size=size, deadline_at_ms=deadline_at_ms)
     if is_answered:
@@ -76,7 +82,7 @@ def test_a_transfer_delay_postpones_a_timeout_once_and_never_past_a_clients_dead
     pending.congestion.delays.observe("c", 100, now_ms=1_000, inbound=False)
 
     for now_ms in sorted({1_000, max(1_000, due_ms - 1), due_ms}):
-        pending.now_ms = now_ms
-        pending.expire(placement=None, now=None)
+        step.move_to(now_ms)
+        pending.expire()
 
         assert operation.handler == [operation] * (now_ms == due_ms)

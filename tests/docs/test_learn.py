@@ -8,12 +8,14 @@ import re
 import runpy
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import pytest
 from generate.learn.chapters import CHAPTERS, FOLDER, LAB_CODE, OUTPUT, generate
 
 from zdynamo import errors, testkit
+from zdynamo.core.coordinator.get import Reads
 from zdynamo.playground.presets import presets
 
 SCRIPTS = sorted(FOLDER.rglob("*.py"))
@@ -107,3 +109,9 @@ def test_the_site_shows_linked_scripts_and_modules() -> None:
     assert page == (
         f"[It](01-gossip.py) runs\nnodes.\n\n````python\n{script}````\n\nSee [keys](../../zdynamo/keyspace.py.md).\n"
     )
+
+
+def test_the_chapter_on_quorums_quotes_the_current_core():
+    [excerpt] = re.findall(r"```python\n(match .*?)```", (FOLDER / "04-quorums.md").read_text(), re.DOTALL)
+
+    assert textwrap.indent(excerpt, 8 * " ") in inspect.getsource(Reads._advance)

@@ -53,7 +53,7 @@ def begin_drop(sim, name="a"):
 def deliver(sim, name, message):
     """Pass a message from node a to a node, and return the response."""
     node, sender = core(sim, name), core(sim, "a").placement.me
-    effects = node._dispatch(sender, message, node.placement, sim.simulation.now(name))
+    effects = node._dispatch(sender, message)
     return effects[-1].message
 
 

@@ -10,6 +10,7 @@ from zdynamo.core.node import Node
 from zdynamo.core.ring.layout import build_layout, change_to, first_layout
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.step import Step
 from zdynamo.core.timers import NEVER
 from zdynamo.keyspace import HASH_VERSION, storage_key
 from zdynamo.protocol.client import (
@@ -150,6 +151,19 @@ def placement_owning(owned: Container[int], *, number: int = 1, took_over: bool 
     """Return the placement of node `a`, which owns only `owned`. Nodes `b` and `c` own every partition."""
     owners = ["abc" if partition in owned else "bc" for partition in range(PARTITIONS)]
     return Placement(view(layout=layout_owned_by(*owners, number=number), took_over=took_over))
+
+
+class ManualStep(Step):
+    """The step of a component that is tested without a node."""
+
+    def __init__(self, placement: Placement | None = None) -> None:
+        super().__init__(Now(0, WALL_MS))
+        if placement is not None:
+            self.publish(placement)
+
+    def move_to(self, now_ms: int) -> None:
+        self.now = Now(now_ms, WALL_MS)
+        self.now_ms = now_ms
 
 
 class LoneNode:

@@ -2,31 +2,42 @@
 
 from collections.abc import Callable, Iterable
 
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 
 Handlers = dict[type, Callable[..., list[Effect]]]
 
 
 class Component:
-    """A part of a node. A subclass overrides the methods that it needs."""
+    """A part of a node, with the same lifetime. A subclass overrides the methods that it needs.
+
+    Its methods take the current placement from `self._placement`, and the current time from `self._step`.
+    """
+
+    def __init__(self, step: Step) -> None:
+        self._step = step
+        step.subscribe(self._use_placement)
+
+    def _use_placement(self, placement: Placement) -> None:
+        self._placement = placement
 
     def handlers(self) -> Handlers:
         """Return the handler for each type of peer message and client request that this component serves.
 
-        A handler takes `(sender, message, placement, now)`. If a client request has a deadline, the node admits the
-        request first and calls `(client, request, due_ms, placement, now)`.
+        A handler takes `(sender, message)`. If a client request has a deadline, the node admits the request first and
+        calls `(client, request, due_ms)`.
         """
         return {}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect] | None:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect] | None:
         """React to a new membership view, and forget former members. `before` is None for the first view."""
         return None
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return the gauges to report along with the node's counters."""
         return {}
 
-    def notices(self, placement: Placement, now: Now) -> Iterable[str]:
+    def notices(self) -> Iterable[str]:
         """Return the notices that `zdynamo status` shows to operators."""
         return ()

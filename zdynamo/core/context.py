@@ -11,6 +11,7 @@ from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.pending import Pending
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.step import Step
 from zdynamo.core.timers import Timers
 from zdynamo.protocol.cluster import NodeId
 
@@ -18,6 +19,7 @@ from zdynamo.protocol.cluster import NodeId
 class NodeContext(NamedTuple):
     """Objects that exist once per node and are never replaced."""
 
+    step: Step
     replica: Replica
     pending: Pending
     buckets: Buckets
@@ -34,6 +36,7 @@ class Service(Component):
     """A component, or a part of a component, that works with the node's shared state."""
 
     def __init__(self, context: NodeContext) -> None:
+        super().__init__(context.step)
         self._replica = context.replica
         self._store = context.replica.store
         self._partitions = context.replica.partitions

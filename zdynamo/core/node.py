@@ -72,6 +72,7 @@ from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.step import Step
 from zdynamo.core.store import Store
 from zdynamo.core.subscriptions import Subscriptions
 from zdynamo.core.timers import Timers
@@ -128,21 +129,21 @@ class Node:
         self._had_data = had_data
         self.timers = Timers()
         self.congestion = Congestion()
-        self._now: Now | None = None
+        self._step = Step(now)
         self.placement: Placement | None = None  # None until the node has joined a cluster.
         self.limits = limits
         self._clock = HybridClock(limits.clock_skew_ms)
         self._clock.update(now)
-        self._peer_timeouts = PeerTimeouts(limits.replica_timeout_ms)
-        self.clock_monitor = ClockMonitor(self._clock, self._peer_timeouts.round_trips)
+        self._peer_timeouts = PeerTimeouts(self._step, limits.replica_timeout_ms)
+        self.clock_monitor = ClockMonitor(self._step, self._clock, self._peer_timeouts.round_trips)
         self.buckets = Buckets(buckets, limits)
         repair_metadata(store, self.buckets)
         self._startup = StartupCheck(store, generation=generation, machine=machine_boot, place=place, had_data=had_data)
-        self._handshakes = Handshakes(self.counters)
-        self._fence = Fence()
-        self._response_times = ResponseTimes()
-        self._components = self._build_components(self.buckets, random, now)
-        self._steps = self._steps_by_event()
+        self._handshakes = Handshakes(self._step, self.counters)
+        self._fence = Fence(self._step)
+        self._response_times = ResponseTimes(self._step)
+        self._components = self._build_components(self.buckets, random)
+        self._event_handlers = self._handlers_by_event()
         self._handlers: Handlers = {peer.Forward: self._on_forward, peer.Hello: self._on_hello}
         self._handlers |= dict.fromkeys(TO_ROUTER, self._to_router)
         for component in self._components:
@@ -150,7 +151,7 @@ class Node:
             self._handlers |= component.handlers()
         self._handlers_when_full = self._handlers | dict.fromkeys(NEED_DISK_SPACE, lambda *_: [])  # Senders retry.
 
-    def _build_components(self, buckets: Buckets, random: Randomness, now: Now) -> list[Component]:
+    def _build_components(self, buckets: Buckets, random: Randomness) -> list[Component]:
         """Create the components, and list them in the order in which they receive views."""
         dots, throttle = Dots(self.store, random.getrandbits(64)), Throttle(self.limits.background_bytes_per_s)
         self.actor = dots.actor  # Identifies this process in version vectors.
@@ -161,10 +162,10 @@ class Node:
         )  # fmt: skip
         replica.partitions.recover_gaps(self._startup.gaps)
         replica.votes.on_salvaged(self._startup.gaps)
-        pending = self._pending = Pending(random.getrandbits(48), throttle, self._requests_timer, self.congestion)
+        self._pending = Pending(self._step, random.getrandbits(48), throttle, self._requests_timer, self.congestion)
         context = NodeContext(
-            replica, pending, buckets, self.limits, throttle, self.timers, self.counters, self._peer_timeouts,
-            self._response_times, self._handshakes.is_complete,
+            self._step, replica, self._pending, buckets, self.limits, throttle, self.timers, self.counters,
+            self._peer_timeouts, self._response_times, self._handshakes.is_complete,
         )  # fmt: skip
         losses = Losses(context)
         self._stale_registers = StaleRegisters(context)
@@ -182,7 +183,7 @@ class Node:
             *(self._peer_timeouts, self._response_times),
             *(transfers, losses, self._stale_registers),
             eligibility,
-            scrub := Scrub(context, now),
+            scrub := Scrub(context),
             Salvages(context),
             Checkpoints(context, on_damage=scrub.start),
             AntiEntropy(context, transfers.on_peer_round, random.getrandbits(48)),
@@ -192,15 +193,15 @@ class Node:
             Relocation(context, self._reaper.purge, eligibility.verify_rounds),
             handoff,
             cleanup,
-            Upgrades(self._handshakes),
+            Upgrades(self._step, self._handshakes),
             LayoutProgress(context, transfers, cleanup),
-            *(Compaction(context), MemberChanges(), BucketUsages(context)),
+            *(Compaction(context), MemberChanges(self._step), BucketUsages(context)),
             Explanations(context, self._reaper.pending_reason),
             bucket_reports := BucketReports(context),
             bucket_changes := BucketChanges(context, bucket_reports),
             *request_path,
         ]
-        status = Status(context, components, handoff.describe, bucket_changes.describe_awaited, now)
+        status = Status(context, components, handoff.describe, bucket_changes.describe_awaited)
         self.request_statistics, self.turns = status.requests, status.turns  # Updated by the driver.
         self.traffic = Traffic(context)  # Likewise.
         return [*components, status, self.traffic]
@@ -208,8 +209,8 @@ class Node:
     def _build_request_path(
         self, context: NodeContext, dots: Dots, on_peer_round: OnPeerRound, random: Randomness
     ) -> list[Component]:
-        deferred = DeferredFetches(self.congestion.peers, self.timers.add(), self._dispatch)
-        replica_handlers = ReplicaHandlers(self.replica, self.counters, deferred, on_peer_round=on_peer_round)
+        deferred = DeferredFetches(self._step, self.congestion.peers, self.timers.add(), self._dispatch)
+        replica_handlers = ReplicaHandlers(self._step, self.replica, self.counters, deferred, on_peer_round)
         self.unanswered_bytes = context.pending.bytes_to  # By peer.
         self.asked_by = context.pending.asked_by  # Lets the driver trace requests.
         self._admission = Admission(context)
@@ -224,7 +225,7 @@ class Node:
             ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip
 
-    def _steps_by_event(self) -> Handlers:
+    def _handlers_by_event(self) -> Handlers:
         return {
             FromPeer: self._from_peer,
             FromClients: self._from_clients,
@@ -236,17 +237,17 @@ class Node:
 
     def step(self, event: Event, now: Now) -> list[Effect]:
         """Process an event deterministically and return its effects. Writes are staged in the store."""
-        if now is not self._now:
-            self._now = now
-            self._pending.now_ms = now.monotonic_ms
+        if now is not self._step.now:
+            self._step.now = now
+            self._step.now_ms = now.monotonic_ms
             for budget in (self.congestion.clients, self.congestion.peers):
                 if budget.reserved:
                     budget.begin_turn()
             if self._clock.update(now) and self.placement:
-                return self.clock_monitor.evaluate(self.placement, now) + self.step(event, now)
-        effects: list[Effect] = self._steps[type(event)](event, now)
+                return self.clock_monitor.evaluate() + self.step(event, now)
+        effects: list[Effect] = self._event_handlers[type(event)](event)
         if self._proposer.bundles.unsent and self.placement:
-            return effects + self._proposer.bundles.flush(self.placement, now)
+            return effects + self._proposer.bundles.flush()
         return effects
 
     def commit_clean_stop(self) -> None:
@@ -279,42 +280,43 @@ class Node:
         """Return True if a member has sent nothing since its connection broke."""
         return member in self._peer_timeouts.lost
 
-    def _on_view(self, event: ViewChanged, now: Now) -> list[Effect]:
+    def _on_view(self, event: ViewChanged) -> list[Effect]:
         before, view = self.placement, event.view
         placement = self.placement = Placement(view, before)
+        self._step.publish(placement)
         self.buckets.follow(view.layout)
         self.congestion.delays.retain(placement.members)
         effects: list[Effect] = []
         for component in self._components:
-            effects += component.on_view(placement, before, now) or ()
+            effects += component.on_view(placement, before) or ()
         if before is not None and before.layout != placement.layout:
-            for sender, message, _ in self._fence.release(now):
-                effects += self._dispatch(sender, message, placement, now)
+            for sender, message, _ in self._fence.release():
+                effects += self._dispatch(sender, message)
         for member in placement.restarted_since(before) if before else ():
-            effects += self._dispatcher.on_peer_restarted(member, placement, now)
+            effects += self._dispatcher.on_peer_restarted(member)
         for member in sorted(placement.down - (before.down if before else frozenset())):
-            effects += self._dispatcher.on_peer_failed(member, placement, now, unavailable=True)
+            effects += self._dispatcher.on_peer_failed(member, unavailable=True)
         return effects
 
-    def _from_router(self, event: FromRouter, now: Now) -> list[Effect]:
+    def _from_router(self, event: FromRouter) -> list[Effect]:
         placement = self.placement
         if placement is None or event.to not in placement.members:
             return []
         if event.to == placement.me:  # The router queries its own node in the same way as a peer.
-            responses = self._handlers[type(event.message)](event.to, event.message, placement, now)
+            responses = self._handlers[type(event.message)](event.to, event.message)
             return [
                 ToRouter(placement.view.cluster, event.to, report.message)
                 for report in responses
                 if isinstance(report, Send) and isinstance(report.message, RESPONSES_TO_ROUTER)
             ]
         message = event.message
-        send = Send(event.to, replace(message, sent_at_ms=now.monotonic_ms) if type(message) is peer.Ping else message)
+        send = Send(event.to, replace(message, sent_at_ms=self._step.now_ms) if type(message) is peer.Ping else message)
         if self._handshakes.is_complete(event.to) and placement.members[event.to].state == "alive":
             return [send]
-        hello = self._handshakes.send_hello(event.to, placement, now.monotonic_ms)  # The peer may have restarted.
+        hello = self._handshakes.send_hello(event.to)  # The peer may have restarted.
         return [hello, send]
 
-    def _on_unreachable(self, event: PeerUnreachable, now: Now) -> list[Effect]:
+    def _on_unreachable(self, event: PeerUnreachable) -> list[Effect]:
         self.counters["peers.full" if event.full else "peers.unreachable"] += 1
         if self.placement is None:
             return []
@@ -322,77 +324,74 @@ class Node:
         if not event.full and event.peer in self.placement.members:  # The report may follow the peer's removal.
             self._peer_timeouts.lost.add(event.peer)
             report = path_lost(self.placement, event.peer, "lost")
-        return report + self._dispatcher.on_peer_failed(event.peer, self.placement, now, unavailable=not event.full)
+        return report + self._dispatcher.on_peer_failed(event.peer, unavailable=not event.full)
 
-    def _on_tick(self, event: Tick, now: Now) -> list[Effect]:
+    def _on_tick(self, event: Tick) -> list[Effect]:
         effects: list[Effect] = []
-        placement = self.placement
-        for timer in self.timers.due(now.monotonic_ms):
-            if placement and (timer is self._requests_timer or not self.stopping):  # Only requests outlast a stop.
-                effects += timer.callback(placement, now)
+        for timer in self.timers.due(self._step.now_ms):
+            if self.placement and (timer is self._requests_timer or not self.stopping):  # Only requests outlast a stop.
+                effects += timer.callback()
         return effects
 
-    def _from_peer(self, event: FromPeer, now: Now) -> list[Effect]:
-        frame, placement = event.frame, self.placement
-        messages, effects = self._handshakes.accept(frame, placement, now.monotonic_ms)
-        if placement is None:
-            return effects
+    def _from_peer(self, event: FromPeer) -> list[Effect]:
+        frame = event.frame
+        messages, effects = self._handshakes.accept(frame, self.placement)
         if messages:
             self._peer_timeouts.on_frame(frame.sender, messages)
         for message in messages:
             if event.waited_ms and type(message) is peer.Forward:
                 message = replace(message, deadline_ms=message.deadline_ms - event.waited_ms)  # noqa: PLW2901
-            effects += self._dispatch(frame.sender, message, placement, now)
+            effects += self._dispatch(frame.sender, message)
         return effects
 
-    def _dispatch(self, sender: NodeId, message: PeerMessage, placement: Placement, now: Now) -> list[Effect]:
+    def _dispatch(self, sender: NodeId, message: PeerMessage) -> list[Effect]:
         """Pass a peer's message to its handler, unless it is refused or deferred for its ring layout."""
         kind = type(message)
-        if isinstance(message, BATCHES) and message.layout != placement.layout:  # Fence each key separately.
+        if isinstance(message, BATCHES) and message.layout != self._step.placement.layout:  # Fence each key separately.
             indexes = range(len(message.group))
             effects: list[Effect] = [Send(sender, peer.ReplicasAgreed(message.request, tuple(indexes)), after=0)]
             for index in indexes:
-                effects += self._dispatch(sender, message.alone(index), placement, now)
+                effects += self._dispatch(sender, message.alone(index))
             return effects
-        if kind in FENCED and message.layout != placement.layout:  # type: ignore[union-attr]
-            stopped = self._fence.intercept(sender, message, placement, now)  # type: ignore[arg-type]
+        if kind in FENCED and message.layout != self._step.placement.layout:  # type: ignore[union-attr]
+            stopped = self._fence.intercept(sender, message)  # type: ignore[arg-type]
             if stopped is not None:
                 return stopped
         if kind in TIMED_RESPONSES:
-            self._response_times.on_response(sender, kind, message.request, now.monotonic_ms)  # type: ignore[union-attr, arg-type]
+            self._response_times.on_response(sender, kind, message.request)  # type: ignore[union-attr, arg-type]
         handlers = self._handlers if self.store.disk_space != "none" else self._handlers_when_full
-        return handlers[kind](sender, message, placement, now)
+        return handlers[kind](sender, message)
 
-    def _on_hello(self, sender: NodeId, message: peer.Hello, placement: Placement, now: Now) -> list[Effect]:
-        to_router = ToRouter(placement.view.cluster, sender, message)
+    def _on_hello(self, sender: NodeId, message: peer.Hello) -> list[Effect]:
+        to_router = ToRouter(self._step.placement.view.cluster, sender, message)
         if message.member.generation > self._handshakes.generation_of(sender):
             self._dispatcher.on_peer_stopped(sender)
-        return [to_router, *self._handshakes.on_hello(sender, message, placement, now.monotonic_ms)]
+        return [to_router, *self._handshakes.on_hello(sender, message)]
 
-    def _to_router(self, sender: NodeId, message: MembershipMessage, placement: Placement, now: Now) -> list[Effect]:
-        return [ToRouter(placement.view.cluster, sender, message)]
+    def _to_router(self, sender: NodeId, message: MembershipMessage) -> list[Effect]:
+        return [ToRouter(self._step.placement.view.cluster, sender, message)]
 
-    def _on_forward(self, sender: NodeId, message: peer.Forward, placement: Placement, now: Now) -> list[Effect]:
+    def _on_forward(self, sender: NodeId, message: peer.Forward) -> list[Effect]:
         origin, request = (sender, message.request), message.message
         if not self._dispatcher.arrivals.is_new(origin):
             return []
         if self.stopping:
             return answer(origin, Refused(request.request, STOPPING, retry=True))
-        if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request, placement):
+        if self.clock_monitor.refusal and not self.clock_monitor.is_last_resort(request):
             return answer(origin, self._clock_refusal(request))
         remaining_ms = remaining_ms_of(message, self._clock)
-        due_ms = self._admission.due_ms(request, placement, now, deadline_ms=remaining_ms)
+        due_ms = self._admission.due_ms(request, deadline_ms=remaining_ms)
         if not isinstance(due_ms, int):
             return answer(origin, due_ms)
-        return self._dispatcher.route(origin, request, due_ms, placement, now, hops=message.hops)
+        return self._dispatcher.route(origin, request, due_ms, hops=message.hops)
 
     def _clock_refusal(self, request: ClientRequest) -> Refused:
         self.counters["requests.clock_refused"] += 1
         return Refused(request.request, self.clock_monitor.refusal, retry=True)
 
-    def _from_clients(self, event: FromClients, now: Now) -> list[Effect]:
-        placement, frames = self.placement, event.requests
-        if placement is None or self.stopping:
+    def _from_clients(self, event: FromClients) -> list[Effect]:
+        frames = event.requests
+        if self.placement is None or self.stopping:
             return [Reply(to, self._unavailable(each)) for to, batch in frames for each in batch]
         effects: list[Effect] = []
         count, lane = sum([len(batch) for _, batch in frames]), self._dispatcher.lane
@@ -400,11 +399,11 @@ class Node:
         self._direct_reads.observe_load(len(frames))
         for client, batch in frames:
             for request in batch:
-                if not (lane.leaders and lane.take(client, request, placement, now)):
-                    effects += self._from_client(client, request, event.waited_ms, placement, now)
+                if not (lane.leaders and lane.take(client, request)):
+                    effects += self._from_client(client, request, event.waited_ms)
                     if count > 1:
                         lane.follow(request)
-        return effects + self._dispatcher.flush_batches(placement, now)
+        return effects + self._dispatcher.flush_batches()
 
     def _unavailable(self, request: ClientRequest) -> Refused:
         """Refuse a request while starting or stopping. Other nodes take `NOT_JOINED` to mean that it has no data."""
@@ -416,21 +415,21 @@ class Node:
             reason = OWN_QUERY if request.request == self.process_id else NOT_JOINED
         return Refused(request.request, reason, retry=True)
 
-    def _from_client(self, client: bytes, request: Any, waited_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def _from_client(self, client: bytes, request: Any, waited_ms: int) -> list[Effect]:
         """Pass a client's request to its handler, unless the node refuses or sheds it."""
         row = REQUEST_TYPES[type(request)]
-        if row.level > placement.level:
-            return [Reply(client, Refused(request.request, row.level_error(placement.level)))]
+        if row.level > self._step.placement.level:
+            return [Reply(client, Refused(request.request, row.level_error(self._step.placement.level)))]
         if self.clock_monitor.refusal and row.serves_data:
             return [Reply(client, self._clock_refusal(request))]
         if type(request) in REQUESTS_WITH_DEADLINE:
-            due_ms = self._admission.due_ms(request, placement, now, deadline_ms=request.deadline_ms - waited_ms)
+            due_ms = self._admission.due_ms(request, deadline_ms=request.deadline_ms - waited_ms)
             if not isinstance(due_ms, int):
                 return [Reply(client, due_ms)]
-            return self._handlers[type(request)](client, request, due_ms, placement, now)
-        if request.cluster not in ("", placement.view.cluster) and type(request) is not DescribeNode:
-            reason = placement.other_cluster(request.cluster)
+            return self._handlers[type(request)](client, request, due_ms)
+        if request.cluster not in ("", self._step.placement.view.cluster) and type(request) is not DescribeNode:
+            reason = self._step.placement.other_cluster(request.cluster)
             self.counters["requests.foreign"] += 1
             warning = LogEvent("cluster.refused", {"reason": reason}, "warning")
             return [Reply(client, Refused(request.request, reason)), warning]
-        return self._handlers[type(request)](client, request, placement, now)
+        return self._handlers[type(request)](client, request)

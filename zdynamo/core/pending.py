@@ -10,9 +10,10 @@ from typing import Any, Protocol, TypeVar
 
 from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.congestion import LARGE_BYTES, Congestion
-from zdynamo.core.events import Effect, Now, Reply, Send
+from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
+from zdynamo.core.step import Step
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Explained, KeysListed
@@ -27,19 +28,15 @@ LocalAnswer = KeysListed | Explained  # Responses to requests that are never for
 class Handler(Protocol):
     """The callbacks of the component that coordinates one kind of operation."""
 
-    def on_response(
-        self, replica: NodeId, message: Any, operation: Any, /, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, replica: NodeId, message: Any, operation: Any, /) -> list[Effect]:
         """Handle a peer's response, which has the type `Operation.answer_type`."""
         ...
 
-    def on_failure(
-        self, replica: NodeId, operation: Any, /, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
+    def on_failure(self, replica: NodeId, operation: Any, /, *, unavailable: bool = False) -> list[Effect]:
         """Handle a replica's failure. If it is `unavailable` (unreachable or unwritable), a fallback may be used."""
         ...
 
-    def on_timeout(self, operation: Any, /, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, operation: Any, /) -> list[Effect]:
         """Handle an operation whose `due_ms` has passed."""
         ...
 
@@ -101,13 +98,13 @@ SCAN_MS = 20  # Minimum interval between scans for timeouts.
 class Pending:
     """The operations in progress, by number."""
 
-    def __init__(self, first_number: int, throttle: Throttle, timer: Timer, congestion: Congestion) -> None:
+    def __init__(self, step: Step, first_number: int, throttle: Throttle, timer: Timer, congestion: Congestion) -> None:
         self.congestion = congestion
+        self._step = step
         self._number = first_number
         self._throttle = throttle
         self._timer = timer
         timer.callback = self.expire
-        self.now_ms = 0  # Monotonic time of the current step.
         self.waited_ms = 0  # How long the requests added in this step were queued.
         self._operations: dict[int, Operation] = {}
         self.get = self._operations.get
@@ -127,7 +124,7 @@ class Pending:
         self._number += 1
         operation.number, operation.handler = self._number, handler
         self._operations[self._number] = operation
-        operation.began_ms = self.now_ms - self.waited_ms
+        operation.began_ms = self._step.now_ms - self.waited_ms
         self.unanswered += operation.requests
         size = operation.size
         if size:
@@ -144,12 +141,12 @@ class Pending:
         part.handler = handler
         self._operations[part.number] = part
 
-    def on_response(self, replica: NodeId, message: Any, placement: Placement, now: Now) -> list[Effect]:
+    def on_response(self, replica: NodeId, message: Any) -> list[Effect]:
         """Pass a response to its operation's handler. Ignore it if the operation is gone or expects another type."""
         operation = self._operations.get(message.request)
         if operation is None or type(message) is not operation.answer_type:
             return []
-        return operation.handler.on_response(replica, message, operation, placement, now)
+        return operation.handler.on_response(replica, message, operation)
 
     def wait_for(self, operation: Operation, peer: NodeId) -> None:
         """Record that the operation was sent to an additional peer."""
@@ -171,7 +168,7 @@ class Pending:
 
         In that case the operation is due at `until_ms`, capped at its deadline. Otherwise it is due at its deadline.
         """
-        is_future = self.now_ms < until_ms
+        is_future = self._step.now_ms < until_ms
         self.reschedule(operation, min(until_ms if is_future else NEVER, operation.deadline_at_ms))
         return is_future
 
@@ -190,12 +187,12 @@ class Pending:
 
     def mark_succeeded(self, operation: Operation) -> None:
         """Mark a successful operation as answered and report its latency to the throttle. Call once."""
-        self._throttle.answered(self.now_ms - operation.began_ms, self.now_ms, operation.requests)
+        self._throttle.answered(self._step.now_ms - operation.began_ms, self._step.now_ms, operation.requests)
         self.mark_answered(operation)
 
     def record_immediate_response(self) -> None:
         """Report to the throttle how long a request that needed no operation was queued."""
-        self._throttle.answered(self.waited_ms, self.now_ms)
+        self._throttle.answered(self.waited_ms, self._step.now_ms)
 
     def mark_answered(self, operation: Operation) -> None:
         """Release an operation's share of the admission limits, and forget it if no peer is pending. Call once."""
@@ -219,9 +216,9 @@ class Pending:
     def waiting_for(self, peer: NodeId) -> list[Operation]:
         return [operation for operation in self._operations.values() if peer in operation.waiting]
 
-    def expire(self, placement: Placement, now: Now) -> list[Effect]:
+    def expire(self) -> list[Effect]:
         """Run the timeout handler of each operation that is due."""
-        now_ms = self._scanned_ms = self.now_ms
+        now_ms = self._scanned_ms = self._step.now_ms
         due: list[Operation] = []
         next_ms = NEVER
         for operation in self._operations.values():
@@ -234,19 +231,19 @@ class Pending:
         self._timer.set(NEVER if next_ms == NEVER else max(next_ms, now_ms + SCAN_MS))
         effects: list[Effect] = []
         for operation in due:
-            effects += operation.handler.on_timeout(operation, placement, now)
+            effects += operation.handler.on_timeout(operation)
         return effects
 
     def _extend(self, operation: Operation) -> None:
         """Extend the timeout of an operation whose record may still be in transit, never past a client's deadline."""
         if not operation.answered and (operation.size <= LARGE_BYTES or operation.deadline_at_ms == NEVER):
             return
-        delay_ms = self.congestion.delays.round_trip_ms(operation.waiting, self.now_ms)
+        delay_ms = self.congestion.delays.round_trip_ms(operation.waiting, self._step.now_ms)
         latest_ms = NEVER
         if not operation.answered:
             delay_ms, latest_ms = TRANSFERS_PER_REQUEST * delay_ms, operation.deadline_at_ms
         if delay_ms > operation.extended_ms:
-            operation.due_ms = min(latest_ms, self.now_ms + delay_ms)
+            operation.due_ms = min(latest_ms, self._step.now_ms + delay_ms)
             operation.extended_ms = delay_ms
 
     def statistics(self) -> dict[str, int]:

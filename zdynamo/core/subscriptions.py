@@ -11,7 +11,7 @@ from heapq import heappop, heappush
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.events import Effect, Reply
 from zdynamo.core.records.record import EMPTY, Record
 from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.core.ring.placement import Placement
@@ -103,10 +103,10 @@ class Subscriptions(Service):
     def handlers(self) -> Handlers:
         return {PollChanges: self.on_poll}
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         return {"watch.subscriptions": len(self._by_id), "watch.dirty_bytes": self._dirty_bytes}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Report a gap if a new layout may have changed a key's owners or the way that its bucket is read."""
         if before is None or before.layout == placement.layout:
             return
@@ -115,9 +115,10 @@ class Subscriptions(Service):
             if not is_unchanged(bucket.decode()):
                 self._mark_gap(subscription)
 
-    def on_poll(self, client: bytes, poll: PollChanges, placement: Placement, now: Now) -> list[Effect]:
+    def on_poll(self, client: bytes, poll: PollChanges) -> list[Effect]:
         """Create, continue or end a subscription. The poll replaces an earlier one that is still waiting."""
-        id, now_ms = (poll.watch, poll.bucket.encode(), poll.key, poll.is_prefix), now.monotonic_ms
+        id = (poll.watch, poll.bucket.encode(), poll.key, poll.is_prefix)
+        now_ms = self._step.now_ms
         if reason := _poll_error(poll, self._limits.key_bytes_max):
             self._counters["requests.refused"] += 1
             return [Reply(client, Refused(poll.request, reason))]
@@ -125,8 +126,8 @@ class Subscriptions(Service):
         if poll.wait_ms == UNSUBSCRIBE:
             if subscription:
                 self._end(subscription)
-            return [Reply(client, Changes(poll.request, 0, (), True, placement.layout, self._clock.wall_ms))]
-        if _is_misdirected(poll, placement):
+            return [Reply(client, Changes(poll.request, 0, (), True, self._placement.layout, self._clock.wall_ms))]
+        if _is_misdirected(poll, self._placement):
             return [Reply(client, Refused(poll.request, "this node does not own the key's group: poll its owners"))]
         if subscription is None:
             if len(self._by_id) >= self._limits.watches_max:
@@ -164,24 +165,24 @@ class Subscriptions(Service):
     def on_recovered(self, partition: int) -> None:
         """Note a partition that has recovered. Its records may have been set aside without a notification."""
         self._recovered.add(partition)
-        self._recovery_timer.by(self._pending.now_ms + RECOVERY_INTERVAL_MS)
+        self._recovery_timer.by(self._step.now_ms + RECOVERY_INTERVAL_MS)
 
-    def _report_recovered(self, placement: Placement, now: Now) -> list[Effect]:
+    def _report_recovered(self) -> list[Effect]:
         recovered, self._recovered = self._recovered, set()
         for subscription in self._by_id.values():
-            partition = subscription.partition(placement)
+            partition = subscription.partition(self._placement)
             if partition is None or partition in recovered:
                 self._mark_gap(subscription)
         return []
 
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+    def _on_timer(self) -> list[Effect]:
         """Answer the polls that are due, and end the subscriptions that have lapsed. Replies follow the commit."""
         effects: list[Effect] = []
-        while self._due_times and self._due_times[0] <= now.monotonic_ms:
+        while self._due_times and self._due_times[0] <= self._step.now_ms:
             for subscription in self._due.pop(heappop(self._due_times)):
                 subscription.due_ms = NEVER
                 if subscription.poll:
-                    effects.append(self._answer(subscription, *subscription.poll, placement, now))
+                    effects.append(self._answer(subscription, *subscription.poll))
                 else:
                     self._end(subscription)
         while self._due_times and not self._due[self._due_times[0]]:
@@ -189,9 +190,7 @@ class Subscriptions(Service):
         self._timer.set(self._due_times[0] if self._due_times else NEVER)
         return effects
 
-    def _answer(
-        self, subscription: Subscription, client: bytes, request: bytes, placement: Placement, now: Now
-    ) -> Reply:
+    def _answer(self, subscription: Subscription, client: bytes, request: bytes) -> Reply:
         if subscription.steps_back != self._clock.steps_back:  # Expired values may have become visible again.
             self._clear(subscription)
             subscription.has_gap, subscription.steps_back = True, self._clock.steps_back
@@ -199,10 +198,12 @@ class Subscriptions(Service):
         self._counters["watch.notifications"] += len(keys)
         self._counters["watch.gaps"] += has_gap and subscription.sequence > 0
         self._clear(subscription)
-        subscription.poll, subscription.has_gap, subscription.answered_at_ms = None, False, now.monotonic_ms
+        subscription.poll = None
+        subscription.has_gap = False
+        subscription.answered_at_ms = self._step.now_ms
         subscription.sequence += 1
-        self._schedule(subscription, now.monotonic_ms + LAPSE_MS)
-        changes = Changes(request, subscription.sequence, keys, has_gap, placement.layout, self._clock.wall_ms)
+        self._schedule(subscription, self._step.now_ms + LAPSE_MS)
+        changes = Changes(request, subscription.sequence, keys, has_gap, self._placement.layout, self._clock.wall_ms)
         return Reply(client, changes)
 
     def _begin(self, id: SubscriptionId) -> Subscription:
@@ -230,7 +231,7 @@ class Subscriptions(Service):
         subscription.dirty = {}
 
     def _answer_soon(self, subscription: Subscription) -> None:
-        due_ms = max(self._pending.now_ms, subscription.answered_at_ms + RESPONSE_INTERVAL_MS)
+        due_ms = max(self._step.now_ms, subscription.answered_at_ms + RESPONSE_INTERVAL_MS)
         if subscription.poll and due_ms < subscription.due_ms:
             self._schedule(subscription, due_ms)
 

@@ -11,7 +11,7 @@ class Timer:
 
     __slots__ = ("_timers", "callback", "due_ms")
 
-    callback: Callable[..., Any]
+    callback: Callable[[], Any]
 
     def __init__(self, timers: "Timers") -> None:
         self._timers = timers
@@ -39,7 +39,7 @@ class Timers:
         self.all: list[Timer] = []
         self.next_due_ms = NEVER
 
-    def add(self, callback: Callable[..., Any] | None = None) -> Timer:
+    def add(self, callback: Callable[[], Any] | None = None) -> Timer:
         """Create a timer. If `callback` is omitted, assign it before the timer is due."""
         timer = Timer(self)
         if callback:

@@ -403,10 +403,8 @@ def test_a_callback_receives_the_response_of_a_get_without_expired_values():
 
     for _ in range(2):
         node.step(Tick())
-        due_ms, placement = node.monotonic_ms + 1_000, node.node.placement
-        effects = node.node._dispatcher.route(
-            lambda each: received.append(each) or [], get(), due_ms, placement, node.now
-        )
+        due_ms = node.monotonic_ms + 1_000
+        effects = node.node._dispatcher.route(lambda each: received.append(each) or [], get(), due_ms)
         node.wall_ms += 1_000
         node.monotonic_ms += 1_000
 

@@ -9,12 +9,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 from support.fallbacks import NodeOfFive
-from support.nodes import PARTITIONS, on_hosts, view
+from support.nodes import PARTITIONS, ManualStep, on_hosts, view
 
 from zdynamo.core.coordinator.selection.preference_list import PreferenceList, WriteTargets
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import Ring
+from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.levels import NEWEST
 
@@ -22,11 +23,13 @@ BYTES_MAX = 1_000  # Backlog limit per peer.
 States = dict[str, str]  # of each other member: "up", "down", "lost", or "full"
 
 
-def list_of(lost: Iterable[str] = (), full: Iterable[str] = ()) -> PreferenceList:
+def list_of(placement: Placement, lost: Iterable[str] = (), full: Iterable[str] = ()) -> PreferenceList:
     """Return the preference list of a node with these lost connections and backlogged peers."""
-    peer_timeouts = PeerTimeouts(100)
+    step = ManualStep(placement)
+    peer_timeouts = PeerTimeouts(step, 100)
     peer_timeouts.lost.update(lost)
-    return PreferenceList(peer_timeouts, defaultdict(int, dict.fromkeys(full, BYTES_MAX)), BYTES_MAX)
+    bytes_to = defaultdict(int, dict.fromkeys(full, BYTES_MAX))
+    return PreferenceList(step, peer_timeouts, bytes_to, NodeLimits(peer_bytes_max=BYTES_MAX))
 
 
 def build_case(names: str, states: States, partition: int) -> tuple[PreferenceList, Placement, bytes]:
@@ -35,12 +38,12 @@ def build_case(names: str, states: States, partition: int) -> tuple[PreferenceLi
     keys = (storage_key(b"default", b"%d" % number, PARTITIONS, grouped=()) for number in range(10_000))
     key = next(key for key in keys if partition_of_storage_key(key) == partition)
     placement = Placement(view(others=names[1:], layout=names, down="".join(by_state["down"])))
-    return list_of(by_state["lost"], by_state["full"]), placement, key
+    return list_of(placement, by_state["lost"], by_state["full"]), placement, key
 
 
 def chosen(names: str, states: States, partition: int) -> tuple[WriteTargets, Placement, bytes]:
     preference_list, placement, key = build_case(names, states, partition)
-    return preference_list.write_targets(key, placement), placement, key
+    return preference_list.write_targets(key), placement, key
 
 
 def members(names: str) -> st.SearchStrategy[States]:
@@ -164,7 +167,7 @@ def test_a_read_uses_one_available_fallback_per_missing_owner(
     names, states, partition = drawn
     preference_list, placement, key = build_case(names, states, partition)
 
-    asked, standing = preference_list.read_targets(key, placement, has_copy=False)
+    asked, standing = preference_list.read_targets(key, has_copy=False)
 
     owners = [owner for owner in placement.readers_of(key) if owner != "a"]
     able = [other for other in placement.fallbacks_of(key) if states[other] in ("up", "full")]
@@ -178,12 +181,12 @@ def test_the_next_fallback_is_reachable_and_not_yet_used() -> None:
     node = NodeOfFive()
     first, second = node.fallbacks
 
-    def next_of(preference_list: PreferenceList, *asked: str) -> str | None:
-        return preference_list.next_fallback(node.key, Placement(node.view), asked, occupants=())
+    def next_of(*asked: str, **states) -> str | None:
+        return list_of(Placement(node.view), **states).next_fallback(node.key, asked, occupants=())
 
-    assert [next_of(list_of()), next_of(list_of(), first), next_of(list_of(), first, second)] == [first, second, None]
-    assert next_of(list_of(full=[first])) == second
-    assert next_of(list_of(lost=[first])) == second
+    assert [next_of(), next_of(first), next_of(first, second)] == [first, second, None]
+    assert next_of(full=[first]) == second
+    assert next_of(lost=[first]) == second
 
 
 @pytest.mark.parametrize("hosts", ["xyzxyzx", "wxyzwxy", "xxxyyzz"])
@@ -195,7 +198,7 @@ def test_a_fallback_is_alone_on_its_machine_and_replaces_an_owner_there_first(ho
 
     for lost, partition in product(combinations(names[1:], 3), range(PARTITIONS)):
         owners = placement.writers[partition]
-        targets = list_of(lost).write_targets(partition.to_bytes(2, "big"), placement)
+        targets = list_of(placement, lost).write_targets(partition.to_bytes(2, "big"))
 
         machines = [host[node] for node in ("a", *targets.owners, *targets.hints)]
         hints = targets.hints if "a" in owners else targets.hints | {"a": targets.own_hints}

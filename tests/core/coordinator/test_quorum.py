@@ -58,7 +58,7 @@ def test_an_empty_fallback_counts_only_with_a_value_and_without_a_pending_owner(
         pytest.param({"agreed": ("a",)}, "b", "wait", id="an owner may still respond"),
         pytest.param({"agreed": ("a",)}, "", "fail", id="no replica is left"),
         pytest.param({"agreed": ("a",), "has_last_fallback": True}, "", "ask", id="the coordinator is left"),
-        pytest.param({"agreed": ("a",), "needed_min": 1}, "", "respond", id="a write accepts fewer responses"),
+        pytest.param({"agreed": ("a",), "needed_min": 1}, "", "lower", id="a write accepts fewer responses"),
         pytest.param({"agreed": ("a",), "vacancies": ("b",)}, "c", "ask", id="an owner is unavailable"),
         pytest.param({"agreed": ("a",), "vacancies": ("b",), "is_strict": True}, "c", "wait", id="PR"),
         pytest.param({"agreed": ("a",), "has_expired": True}, "b", "fail", id="the deadline has passed"),
@@ -83,3 +83,10 @@ def test_the_verdict_of_a_read_with_a_value_and_an_empty_fallback(state, waiting
     quorum = ReadQuorum(needed=2, owners=OWNERS, fallbacks=("d",), responses=responses, has_value=True, **state)
 
     assert quorum.verdict(set(waiting)) == verdict
+
+
+@pytest.mark.parametrize(("needed_min", "verdict"), [(0, "fail"), (1, "lower"), (2, "fail")])
+def test_the_verdict_on_an_unreachable_quorum_does_not_change_it(needed_min, verdict):
+    quorum = ReadQuorum(needed=2, owners=OWNERS, agreed=("a",), needed_min=needed_min)
+
+    assert (quorum.verdict(set()), quorum.needed) == (verdict, 2)

@@ -298,8 +298,7 @@ class ScriptedHeal:
 
     def __init__(self, node: LoneNode) -> None:
         self.node = node
-        placement = node.node.placement
-        self.begun = node.node._dispatcher.heal(node.key(b"k"), 0, placement, node.now)  # type: ignore[arg-type]
+        self.begun = node.node._dispatcher.heal(node.key(b"k"), timeout_ms=0)
 
     def receive(self, replica: str, record: Record, *, round: int = 0) -> list[Effect]:
         (number,) = {message.request for _, message in sent(self.begun, FetchReplica)}  # type: ignore[attr-defined]

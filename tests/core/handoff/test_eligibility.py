@@ -1,13 +1,11 @@
 """A node can act as a fallback only if it knows the partition's reaping round (paper 4.6)."""
 
-from functools import partial
-
 import pytest
 from msgspec.structs import replace
 from support.fallbacks import RECORD, NodeOfFive, hint_targets
 from support.nodes import PARTITIONS, LoneNode, put, responses, sent, view
 
-from zdynamo.core.events import Effect, Now, Send, ViewChanged
+from zdynamo.core.events import Effect, Send, ViewChanged
 from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
@@ -208,7 +206,7 @@ def test_a_hint_two_rounds_old_is_dropped_when_an_owner_reports_the_round() -> N
 def test_the_verification_of_rounds_continues_after_a_view_change() -> None:
     node = NodeOfFive()
     eligibility = node.node._handlers[RoundsRequest].__self__
-    verify = partial(eligibility.verify_rounds, node.node.placement, Now(0, 0))
+    verify = eligibility.verify_rounds
     assert not verify()
     node.advance(1)  # No owner responds to the first requests.
 

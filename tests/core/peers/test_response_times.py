@@ -1,5 +1,7 @@
 """Late responses lengthen the timeouts of background requests, and lost messages do not."""
 
+from support.nodes import ManualStep
+
 from zdynamo.core.peers.response_times import REQUESTS_MAX, TIMEOUT_MAX_MS, ResponseTimes
 from zdynamo.protocol.background import CompareHashes, Hashes, RecordsSwapped
 
@@ -7,10 +9,12 @@ MIN_MS = 3_000
 
 
 def measured(*latencies_ms):
-    times = ResponseTimes()
+    step = ManualStep()
+    times = ResponseTimes(step)
     for request, latency_ms in enumerate(latencies_ms):
-        times.send(["b"], CompareHashes(request, 1, 0, 0), Hashes, now_ms=0)
-        times.on_response("b", Hashes, request, latency_ms)
+        times.send(["b"], CompareHashes(request, 1, 0, 0), Hashes)
+        step.move_to(step.now_ms + latency_ms)
+        times.on_response("b", Hashes, request)
     return times
 
 
@@ -28,10 +32,12 @@ def test_the_timeout_is_capped_and_falls_gradually():
 
 
 def test_requests_without_a_response_are_forgotten_and_change_no_timeout():
-    times = ResponseTimes()
+    step = ManualStep()
+    times = ResponseTimes(step)
     for request in range(REQUESTS_MAX + 1):
-        times.send(["b"], CompareHashes(request, 1, 0, 0), Hashes, now_ms=0)
+        times.send(["b"], CompareHashes(request, 1, 0, 0), Hashes)
 
-    times.on_response("b", Hashes, 0, 60_000)
+    step.move_to(60_000)
+    times.on_response("b", Hashes, 0)
 
     assert times.timeout_ms(["b"], Hashes, MIN_MS) == MIN_MS

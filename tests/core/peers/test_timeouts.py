@@ -1,6 +1,7 @@
 """Adaptive peer timeouts, and the budget for replacing unsuspected peers with fallbacks (paper 4.6)."""
 
 import pytest
+from support.nodes import ManualStep
 
 from zdynamo.core.peers.timeouts import (
     BYTES_PER_MS,
@@ -23,13 +24,13 @@ def report_latency(knows: PeerTimeouts, peer: str, *took_ms: int) -> None:
 
 
 def test_a_new_peer_has_the_configured_timeout() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     assert knows.timeout_ms(("b", "c"), 0) == TIMEOUT_MS
 
 
 def test_fast_responses_are_not_tracked() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     report_latency(knows, "b", *range(TIMEOUT_MS // 2 + 1))
 
@@ -37,7 +38,7 @@ def test_fast_responses_are_not_tracked() -> None:
 
 
 def test_the_timeout_of_a_slow_peer_is_twice_its_latency() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     report_latency(knows, "b", 180)
 
@@ -47,7 +48,7 @@ def test_the_timeout_of_a_slow_peer_is_twice_its_latency() -> None:
 
 
 def test_the_timeout_is_capped() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     report_latency(knows, "b", 60_000)
 
@@ -55,7 +56,7 @@ def test_the_timeout_is_capped() -> None:
 
 
 def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
     report_latency(knows, "b", 400)
 
     waits = []
@@ -69,7 +70,7 @@ def test_the_timeout_decays_when_a_peer_is_fast_again() -> None:
 
 
 def test_timeouts_are_per_peer() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
     report_latency(knows, "b", 400)
 
     report_latency(knows, "c", *(5 for _ in range(300)))
@@ -79,20 +80,20 @@ def test_timeouts_are_per_peer() -> None:
 
 
 def test_large_records_have_longer_timeouts() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     assert knows.timeout_ms(("b",), 100 * BYTES_PER_MS) == TIMEOUT_MS + 100
 
 
 def test_replacing_a_suspect_uses_no_budget() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     assert all(knows.may_replace(suspect=True) for _ in range(1000))
     assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == FALLBACK_BURST
 
 
 def test_unsuspected_peers_are_replaced_in_a_tenth_of_requests() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
     while knows.may_replace(suspect=False):
         pass
 
@@ -105,36 +106,41 @@ def test_unsuspected_peers_are_replaced_in_a_tenth_of_requests() -> None:
 
 
 def test_unused_budget_accumulates_up_to_a_limit() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
     knows.requests = 1_000_000
 
     assert sum(knows.may_replace(suspect=False) for _ in range(1000)) == FALLBACK_BURST
 
 
+def time_out(knows: PeerTimeouts, peer: str, began_ms: int, now_ms: int) -> bool:
+    knows._step.move_to(now_ms)
+    return knows.timed_out(peer, began_ms)
+
+
 def timeouts(knows: PeerTimeouts, peer: str, count: int, from_ms: int = 0) -> list[bool]:
     """Report consecutive timeouts, and return whether each exceeded the threshold."""
     times_ms = [from_ms + number * TIMEOUT_MS for number in range(count)]
-    return [knows.timed_out(peer, at_ms, at_ms + TIMEOUT_MS) for at_ms in times_ms]
+    return [time_out(knows, peer, at_ms, at_ms + TIMEOUT_MS) for at_ms in times_ms]
 
 
 def test_consecutive_timeouts_flag_a_peer() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     assert timeouts(knows, "b", 2 * TIMEOUTS_MAX) == 2 * ([False] * (TIMEOUTS_MAX - 1) + [True])
 
 
 def test_concurrent_timeouts_count_once() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
-    assert not any(knows.timed_out("b", began_ms, TIMEOUT_MS) for began_ms in range(TIMEOUT_MS))
+    assert not any(time_out(knows, "b", began_ms, TIMEOUT_MS) for began_ms in range(TIMEOUT_MS))
 
 
 def test_consecutive_timeouts_are_counted_per_peer() -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     for at_ms in range(0, TIMEOUTS_MAX * TIMEOUT_MS, TIMEOUT_MS):
         peer = "b" if at_ms else "c"
-        assert not knows.timed_out(peer, at_ms, at_ms + TIMEOUT_MS)
+        assert not time_out(knows, peer, at_ms, at_ms + TIMEOUT_MS)
 
 
 @pytest.mark.parametrize(
@@ -143,7 +149,7 @@ def test_consecutive_timeouts_are_counted_per_peer() -> None:
     ids=type,
 )
 def test_any_response_resets_the_timeout_count(answer: PeerMessage) -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
     timeouts(knows, "b", TIMEOUTS_MAX - 1)
 
     knows.on_frame("b", (Ping(1), answer))
@@ -153,7 +159,7 @@ def test_any_response_resets_the_timeout_count(answer: PeerMessage) -> None:
 
 @pytest.mark.parametrize("message", [Ping(1), FetchReplica(1, 100, 1, b"")], ids=type)
 def test_a_request_from_a_peer_does_not_reset_the_timeout_count(message: PeerMessage) -> None:
-    knows = PeerTimeouts(TIMEOUT_MS)
+    knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
     timeouts(knows, "b", TIMEOUTS_MAX - 1)
 
     knows.on_frame("b", (message,))

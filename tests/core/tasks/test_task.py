@@ -1,10 +1,10 @@
 """A task on its own: matching responses, timeouts, pauses and cancellation."""
 
 import pytest
-from support.nodes import WALL_MS, view
+from support.nodes import ManualStep, view
 
 from zdynamo.core.background.throttle import Account, Throttle
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.task import Task, TaskFailed, WakeUp
@@ -27,7 +27,8 @@ class Poll(Task):
     timeout_ms_min = TIMEOUT_MS
 
     def __init__(self, peers: str = "bc", response_times: ResponseTimes | None = None, debt_bytes: int = 0) -> None:
-        super().__init__(Account(Throttle(BYTES_PER_S)), response_times or ResponseTimes())
+        step = ManualStep(PLACEMENT)
+        super().__init__(step, Account(Throttle(BYTES_PER_S)), response_times or ResponseTimes(step))
         self._account.spend(debt_bytes)
         self._peers = list(peers)
         self.rounds: dict[str, int] | None = None
@@ -44,7 +45,12 @@ class Poll(Task):
             self.has_cleaned_up = True
 
     def step(self, at_ms: int, wake_up: WakeUp = None) -> list[Effect]:
-        return self.resume(PLACEMENT, Now(at_ms, WALL_MS), wake_up)
+        self._step.move_to(at_ms)
+        return self.resume(wake_up)
+
+    def extend_at(self, at_ms: int, delay_ms: int) -> None:
+        self._step.move_to(at_ms)
+        self.extend(delay_ms)
 
     def _check(self) -> None:
         if self.obstacle:
@@ -109,10 +115,12 @@ def test_a_timeout_names_the_unresponsive_peers_and_is_final() -> None:
 
 
 def test_a_late_response_lengthens_the_timeout_of_the_next_task() -> None:
-    response_times = ResponseTimes()
+    step = ManualStep()
+    response_times = ResponseTimes(step)
     started(response_times=response_times).step(TIMEOUT_MS)
 
-    response_times.on_response("c", RoundBegun, REQUEST.request, now_ms=400)
+    step.move_to(400)
+    response_times.on_response("c", RoundBegun, REQUEST.request)
 
     assert started(response_times=response_times).due_ms == 800
 
@@ -122,7 +130,7 @@ def test_only_a_growing_network_delay_extends_the_timeout() -> None:
     due_ms = []
 
     for delay_ms in (50, 50, 60):
-        task.extend(delay_ms, Now(task.due_ms, WALL_MS))
+        task.extend_at(task.due_ms, delay_ms)
         due_ms.append(task.due_ms)
 
     assert due_ms == [150, 150, 210]
@@ -148,7 +156,7 @@ def test_a_cancelled_task_cleans_up_stays_due_and_never_continues() -> None:
     task = started(peers="b")
 
     task.cancel("b is down")
-    task.extend(50, Now(1, WALL_MS))
+    task.extend_at(1, delay_ms=50)
     task.step(1, ("b", begun()))
 
     assert (task.failure, task.has_cleaned_up, task.due_ms, task.rounds) == ("b is down", True, 0, None)

@@ -20,7 +20,7 @@ from zdynamo.core.buckets.validation import settings_error
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS
-from zdynamo.core.events import Effect, LogEvent, Now, Reply, Send, ToRouter
+from zdynamo.core.events import Effect, LogEvent, Reply, Send, ToRouter
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
@@ -94,11 +94,9 @@ class BucketChanges(Service):
     def handlers(self) -> Handlers:
         return {ChangeBucket: self.on_change, BucketStatusResponse: self.on_report}
 
-    def on_change(
-        self, client: bytes, request: ChangeBucket, due_ms: int, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_change(self, client: bytes, request: ChangeBucket, due_ms: int) -> list[Effect]:
         """Start a change, or direct the response of a change in progress to its latest attempt."""
-        if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
+        if request.deadline_ms - (due_ms - self._step.now_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
             return [Reply(client, Refused(request.request, LATE, retry=True))]
         if change := self._changes.get(request.request):
             change.client, change.due_ms = client, due_ms
@@ -106,19 +104,21 @@ class BucketChanges(Service):
             return [Reply(client, Overloaded(request.request, RETRY_AFTER_MS))]
         else:
             self._changes[request.request] = Change(client, request, due_ms)
-        self._timer.by(now.monotonic_ms)
+        self._timer.by(self._step.now_ms)
         return []
 
-    def on_report(self, sender: NodeId, report: BucketStatusResponse, placement: Placement, now: Now) -> list[Effect]:
+    def on_report(self, sender: NodeId, report: BucketStatusResponse) -> list[Effect]:
         change = self._changes.get(report.request)
         if change and change.survey:
             change.survey.on_report(sender, report)
-            self._timer.by(now.monotonic_ms)
-        return [outdated(sender, placement)] if report.number > placement.layout else []
+            self._timer.by(self._step.now_ms)
+        return [outdated(sender, self._placement)] if report.number > self._placement.layout else []
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Track the buckets that await creation, and advance the changes in progress."""
-        now_ms, entries, awaited = now.monotonic_ms, self._buckets.entries, self._buckets.awaited
+        now_ms = self._step.now_ms
+        entries = self._buckets.entries
+        awaited = self._buckets.awaited
         since_ms, due_ms = self._creating_since_ms, self._unattended_due_ms
         self._creating_since_ms = {name: since_ms.get(name, now_ms) for name in awaited if name in entries}
         start_ms = now_ms + TAKEOVER_MS * sum(node < placement.me for node in placement.members.keys() - placement.down)
@@ -131,7 +131,7 @@ class BucketChanges(Service):
             sections = [name for name in awaited if name not in entries]
             self._occupied = {name: [placement.me] for name in buckets_with_records(self._store, sections, placement)}
         self._blocked = {
-            name: self._blocked[name] if name in self._blocked else self._permanent_obstacle(name, placement)
+            name: self._blocked[name] if name in self._blocked else self._permanent_obstacle(name)
             for name in awaited
             if name not in entries
         }
@@ -146,99 +146,103 @@ class BucketChanges(Service):
         buckets = filter(None, map(self._buckets.definition, self._buckets.awaited))
         return tuple(AwaitedBucket(each, obstacles.get(each.name, ""), each.name in blocked) for each in buckets)
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         blocked = sum(map(bool, self._blocked.values()))
         return {"buckets.creating": len(self._buckets.awaited) - blocked, "buckets.blocked": blocked}
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         return (each.notice for each in self.describe_awaited()[:CHANGES_MAX])
 
-    def _permanent_obstacle(self, name: str, placement: Placement) -> str:
+    def _permanent_obstacle(self, name: str) -> str:
         """Return the reason why a section can never be applied, or an empty string.
 
         This needs no survey, which a member that is down or an unfinished upgrade would delay past the next restart.
         """
         bucket = self._buckets.definition(name)
         assert bucket is not None, "an awaited bucket has a definition"
-        if reason := settings_error(bucket, placement.view.constants.n):
+        if reason := settings_error(bucket, self._placement.view.constants.n):
             return reason
         if len(self._buckets.entries) >= BUCKETS_MAX:
             return TOO_MANY_BUCKETS
-        occupied = {member for member in self._occupied.get(name, ()) if member in placement.members}
-        return f"{_not_empty(bucket, sorted(occupied), placement)}, or restore its previous section" if occupied else ""
+        occupied = {member for member in self._occupied.get(name, ()) if member in self._placement.members}
+        if not occupied:
+            return ""
+        return f"{_not_empty(bucket, sorted(occupied), self._placement)}, or restore its previous section"
 
-    def _advance_all(self, placement: Placement, now: Now) -> list[Effect]:
+    def _advance_all(self) -> list[Effect]:
         """Advance every change, and request one amendment for all of them."""
-        now_ms, effects = now.monotonic_ms, list[Effect]()
-        self._start_unattended(now_ms)
+        now_ms = self._step.now_ms
+        effects = list[Effect]()
+        self._start_unattended()
         edits: dict[str, Edit] = {}
         capacity = BUCKETS_MAX - len(self._buckets.entries)
         for change in list(self._changes.values()):
-            name, step = change.request.bucket, self._next_step(change, placement, now_ms)
+            name, step = change.request.bucket, self._next_step(change)
             if now_ms >= change.due_ms and not isinstance(step, Response):
-                step = _at_deadline(change, placement)
+                step = _at_deadline(change, self._placement)
             if isinstance(step, Response):
-                effects += self._finish(change, step, placement, now_ms)
+                effects += self._finish(change, step)
             elif step is None:
-                effects += _query(change.survey, placement, now_ms)
+                effects += _query(change.survey, self._placement, now_ms)
             elif name not in edits and (capacity > 0 or name in self._buckets.entries):
                 capacity -= name not in self._buckets.entries
                 edits[name], change.is_proposed = step, True
         self._timer.by(now_ms + POLL_MS if self._changes else min(self._unattended_due_ms.values(), default=NEVER))
-        return [*effects, self._amendment(edits, placement)] if edits else effects
+        return [*effects, self._amendment(edits)] if edits else effects
 
-    def _start_unattended(self, now_ms: int) -> None:
+    def _start_unattended(self) -> None:
         """Start to create the buckets that the configuration file declares, or whose creator may have failed."""
         for name, due_ms in self._unattended_due_ms.items():
-            if due_ms <= now_ms and len(self._changes) < CHANGES_MAX // 2:
+            if due_ms <= self._step.now_ms and len(self._changes) < CHANGES_MAX // 2:
                 bucket, id = self._buckets.definition(name), xxhash.xxh3_128_digest(name.encode())
                 assert bucket is not None, "an awaited bucket has a definition"
                 request = ChangeBucket(id, "", 0, name, "create", bucket.consistency, *astuple(bucket.settings)[1:])
                 self._changes.setdefault(id, Change(None, replace(request, grouped=bucket.grouped), NEVER))
-                self._unattended_due_ms[name] = now_ms + RETRY_MS
+                self._unattended_due_ms[name] = self._step.now_ms + RETRY_MS
 
-    def _next_step(self, change: Change, placement: Placement, now_ms: int) -> Step:
+    def _next_step(self, change: Change) -> Step:
         request, current = change.request, self._buckets.entries.get(change.request.bucket)
         if change.result and change.is_final:
-            return self._confirm(change, change.result, placement)
+            return self._confirm(change, change.result)
         if request.bucket in self._buckets.dropping:
             change.obstacle, change.result = self._buckets.unavailable(request.bucket), None
             return None
         if current is None and change.cancellation:
             return Refused(request.request, change.cancellation)
-        entry = requested_entry(request, self._buckets, placement.view.constants.n)
+        entry = requested_entry(request, self._buckets, self._placement.view.constants.n)
         if isinstance(entry, str):
             return Refused(request.request, entry)
-        if entry.grouped and placement.level < GROUPS_LEVEL:
+        if entry.grouped and self._placement.level < GROUPS_LEVEL:
             return Refused(request.request, level_required("a grouped bucket", GROUPS_LEVEL))
         if current and current.state == "creating":
-            return self._activate(change, current, placement, now_ms)
-        if request.action == "set" and entry != current and (refusal := _revision_refusal(request, placement)):
+            return self._activate(change, current)
+        if request.action == "set" and entry != current and (refusal := _revision_refusal(request, self._placement)):
             return refusal
         change.result = entry if entry == current else None
         exists = entry == current and request.action == "create"
-        if not (exists or change.is_proposed) and (reason := cluster_obstacle(placement)):
+        if not (exists or change.is_proposed) and (reason := cluster_obstacle(self._placement)):
             return Refused(request.request, reason, retry=True)
         if entry == current:
-            return self._confirm(change, entry, placement)
+            return self._confirm(change, entry)
         if current is None and len(self._buckets.entries) >= BUCKETS_MAX:
             return Refused(request.request, TOO_MANY_BUCKETS)
-        return self._check_empty(change, entry, placement) if entry.state == "creating" else Edit(entry)
+        return self._check_empty(change, entry) if entry.state == "creating" else Edit(entry)
 
-    def _check_empty(self, change: Change, entry: ClusterBucket, placement: Placement) -> Step:
+    def _check_empty(self, change: Change, entry: ClusterBucket) -> Step:
         """Add a `creating` entry once every member has reported that the bucket is empty."""
-        down = placement.names_of_down(sorted(all_members(placement)))
+        down = self._placement.names_of_down(sorted(all_members(self._placement)))
         if down and not change.is_proposed:
             reason = f"all members must be up to create a {_kind_of(entry)} bucket: start or remove {down}"
             return Refused(change.request.request, reason)
-        survey = self._survey(change, entry.name, placement)
+        survey = self._survey(change, entry.name)
         if survey.occupied:
-            return Refused(change.request.request, _not_empty(entry, survey.occupied, placement))
-        return Edit(entry) if _is_complete(survey, change, placement) else None
+            return Refused(change.request.request, _not_empty(entry, survey.occupied, self._placement))
+        return Edit(entry) if _is_complete(survey, change, self._placement) else None
 
-    def _activate(self, change: Change, entry: ClusterBucket, placement: Placement, now_ms: int) -> Step:
+    def _activate(self, change: Change, entry: ClusterBucket) -> Step:
         """Activate a `creating` entry once every member has reported that the bucket is empty, or cancel it."""
-        survey = self._survey(change, entry.name, placement)
+        placement = self._placement
+        survey = self._survey(change, entry.name)
         change.cancellation = change.cancellation or f"the creation of bucket {entry.name!r} was cancelled: try again"
         if survey.occupied:
             change.cancellation = _not_empty(entry, survey.occupied, placement)
@@ -252,34 +256,35 @@ class BucketChanges(Service):
                 # Versions must rise even if a dropped bucket with another grouping had the keys in other partitions.
                 entry = replace(entry, earlier_term=max(report.highest_term for report in survey.reports.values()))
             return Edit(replace(entry, state="active"), voter_ids)
-        if now_ms - self._creating_since_ms[entry.name] >= CREATION_MS:
+        if self._step.now_ms - self._creating_since_ms[entry.name] >= CREATION_MS:
             change.cancellation = f"the creation of bucket {entry.name!r} was cancelled: {change.obstacle}"
             return Edit(None)
         change.is_proposed = True  # Another node may complete the creation.
         return None
 
-    def _confirm(self, change: Change, entry: ClusterBucket, placement: Placement) -> Step:
+    def _confirm(self, change: Change, entry: ClusterBucket) -> Step:
         """Respond once the live members have adopted the entry. Their reports also reveal any newer layout."""
         survey = change.survey
         if survey is None or not survey.accepts_later_layouts:
-            survey = self._survey(change, "", placement)
+            survey = self._survey(change, "")
             survey.accepts_later_layouts = change.is_final
-        if all(placement.is_down(node) or node in placement.suspects for node in survey.missing):
+        if all(self._placement.is_down(node) or node in self._placement.suspects for node in survey.missing):
             return _changed(change.request, entry)
         return None
 
-    def _survey(self, change: Change, bucket: str, placement: Placement) -> Survey:
+    def _survey(self, change: Change, bucket: str) -> Survey:
         """Return the change's survey under the current layout. If `bucket` is empty, members only report the layout."""
+        placement = self._placement
         request = BucketStatusRequest(change.request.request, placement.layout, bucket)
         if change.survey is None or change.survey.request != request:
             change.survey = Survey(request, all_members(placement))
         survey = change.survey
         survey.members = sorted(all_members(placement))
         if placement.me not in survey.reports:
-            survey.on_report(placement.me, self._reports.report(placement.me, request, placement, self._pending.now_ms))
+            survey.on_report(placement.me, self._reports.report(placement.me, request))
         return survey
 
-    def _finish(self, change: Change, response: Response, placement: Placement, now_ms: int) -> list[Effect]:
+    def _finish(self, change: Change, response: Response) -> list[Effect]:
         del self._changes[change.request.request]
         name = change.request.bucket
         if change.client is not None:
@@ -290,20 +295,20 @@ class BucketChanges(Service):
             unconfirmed = [member for member in self._occupied.get(name, ()) if member in change.survey.missing]
             self._occupied[name] = change.survey.occupied + unconfirmed
         if response.retry:
-            self._unattended_due_ms[name] = now_ms + QUERY_MS
+            self._unattended_due_ms[name] = self._step.now_ms + QUERY_MS
         elif name in self._blocked:
-            self._blocked[name] = self._permanent_obstacle(name, placement)
+            self._blocked[name] = self._permanent_obstacle(name)
         is_new, self._failures[name] = self._failures.get(name) != response.reason, response.reason
         fields: dict[str, object] = {"bucket": name, "reason": response.reason}
         return [LogEvent("bucket.not_created", fields, "warning")] if is_new and not response.retry else []
 
-    def _amendment(self, edits: dict[str, Edit], placement: Placement) -> Effect:
+    def _amendment(self, edits: dict[str, Edit]) -> Effect:
         entries = self._buckets.entries | {name: edit.entry for name, edit in edits.items()}
         buckets = tuple(entry for name in sorted(entries) if (entry := entries[name]))
         named = (edit.voter_ids for edit in edits.values() if edit.voter_ids)
-        layout = placement.view.layout
+        layout = self._placement.view.layout
         amendment = AmendLayout(layout.number, buckets, next(named, layout.voter_ids), layout.drops)
-        return ToRouter(placement.view.cluster, placement.me, amendment)
+        return ToRouter(self._placement.view.cluster, self._placement.me, amendment)
 
 
 def _revision_refusal(request: ChangeBucket, placement: Placement) -> Refused | None:

@@ -17,7 +17,7 @@ from zdynamo.core.admin.bucket_changes import cluster_obstacle
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS
-from zdynamo.core.events import Effect, LogEvent, Now, Reply, Send, ToRouter
+from zdynamo.core.events import Effect, LogEvent, Reply, Send, ToRouter
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING
@@ -59,114 +59,117 @@ class BucketDrops(Service):
     def handlers(self) -> Handlers:
         return {DropBucket: self.on_drop, DropStatusRequest: self.on_query, DropStatusResponse: self.on_report}
 
-    def on_drop(self, client: bytes, request: DropBucket, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
-        if request.deadline_ms - (due_ms - now.monotonic_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
+    def on_drop(self, client: bytes, request: DropBucket, due_ms: int) -> list[Effect]:
+        if request.deadline_ms - (due_ms - self._step.now_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
             return [Reply(client, Refused(request.request, LATE, retry=True))]
         if waiting := self._waiting.get(request.request):
             waiting.client, waiting.due_ms = client, due_ms
         elif len(self._waiting) >= REQUESTS_MAX:
             return [Reply(client, Overloaded(request.request, RETRY_AFTER_MS))]
         else:
-            self._waiting[request.request] = Waiting(client, request, now.monotonic_ms, due_ms)
-        self._timer.by(now.monotonic_ms)
+            self._waiting[request.request] = Waiting(client, request, self._step.now_ms, due_ms)
+        self._timer.by(self._step.now_ms)
         return []
 
-    def on_query(self, sender: NodeId, query: DropStatusRequest, placement: Placement, now: Now) -> list[Effect]:
-        report = Send(sender, self._report(query.bucket, query.asked_at_ms, placement))
-        return [report, outdated(sender, placement)] if query.number > placement.layout else [report]
+    def on_query(self, sender: NodeId, query: DropStatusRequest) -> list[Effect]:
+        report = Send(sender, self._report(query.bucket, query.asked_at_ms))
+        return [report, outdated(sender, self._placement)] if query.number > self._placement.layout else [report]
 
-    def on_report(self, sender: NodeId, report: DropStatusResponse, placement: Placement, now: Now) -> list[Effect]:
-        if report.number > placement.layout:
-            return [outdated(sender, placement)]
-        if report.number < placement.layout or report.bucket not in self._reports:
+    def on_report(self, sender: NodeId, report: DropStatusResponse) -> list[Effect]:
+        if report.number > self._placement.layout:
+            return [outdated(sender, self._placement)]
+        if report.number < self._placement.layout or report.bucket not in self._reports:
             return []
         self._reports[report.bucket][sender] = report
-        return self._advance(placement, now.monotonic_ms)
+        return self._advance()
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         drops, earlier = placement.view.layout.drops, before.view.layout.drops if before else ()
         if before is None or before.layout != placement.layout:
             self._reports = {}
         if drops or self._waiting:
-            self._timer.by(now.monotonic_ms)
+            self._timer.by(self._step.now_ms)
         return [
             *(LogEvent("bucket.dropped", {"bucket": each.name}) for each in earlier if each not in drops),
             *(LogEvent("bucket.dropping", {"bucket": each.name}) for each in drops if each not in earlier),
         ]
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         return {"buckets.dropping": len(self._buckets.dropping)}
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        obstacle = _shared_obstacle(placement) or self._own_obstacle(placement)
-        for drop in placement.view.layout.drops:
+    def notices(self) -> Iterator[str]:
+        obstacle = _shared_obstacle(self._placement) or self._own_obstacle()
+        for drop in self._placement.view.layout.drops:
             yield f"bucket {drop.name!r} is being dropped and refuses requests" + (obstacle and f": {obstacle}")
 
-    def _poll(self, placement: Placement, now: Now) -> list[Effect]:
+    def _poll(self) -> list[Effect]:
         """Query the members about the buckets that a client has named, or whose drops this node collects."""
+        placement = self._placement
         names = {each.request.bucket for each in self._waiting.values()}.union(_collected(placement))
         self._reports = {name: self._reports.get(name, {}) for name in sorted(names)}
         for name, reports in self._reports.items():
-            reports[placement.me] = self._report(name, now.monotonic_ms, placement)
-        effects = self._advance(placement, now.monotonic_ms)
+            reports[placement.me] = self._report(name, self._step.now_ms)
+        effects = self._advance()
         if self._reports:
-            self._timer.set(now.monotonic_ms + POLL_MS)
+            self._timer.set(self._step.now_ms + POLL_MS)
         peers = placement.others_up(placement.members)
-        queries = [DropStatusRequest(placement.layout, name, now.monotonic_ms) for name in self._reports]
+        queries = [DropStatusRequest(placement.layout, name, self._step.now_ms) for name in self._reports]
         return effects + [Send(node, query) for query in queries for node in peers]
 
-    def _advance(self, placement: Placement, now_ms: int) -> list[Effect]:
+    def _advance(self) -> list[Effect]:
         """Respond to the requests that can be answered, and request one amendment for all starts and completions."""
         effects: list[Effect] = []
         starting: set[str] = set()
         for waiting in list(self._waiting.values()):
             name = waiting.request.bucket
-            if response := self._response(waiting, placement, now_ms):
+            if response := self._response(waiting):
                 del self._waiting[waiting.request.request]
                 effects.append(Reply(waiting.client, response))
-            elif name not in self._buckets.dropping and not self._unreported(waiting, placement):
+            elif name not in self._buckets.dropping and not self._unreported(waiting):
                 starting.add(name)
                 waiting.is_proposed = True
-        collected = _collected(placement)
-        finished = {name for name in collected if self._is_finished(name, placement)}
+        collected = _collected(self._placement)
+        finished = {name for name in collected if self._is_finished(name)}
         names = {each.request.bucket for each in self._waiting.values()}.union(collected)
         self._reports = {name: reports for name, reports in self._reports.items() if name in names}
-        return [*effects, _amendment(starting, finished, placement)] if starting or finished else effects
+        return [*effects, _amendment(starting, finished, self._placement)] if starting or finished else effects
 
-    def _response(self, waiting: Waiting, placement: Placement, now_ms: int) -> Response | None:
+    def _response(self, waiting: Waiting) -> Response | None:
         """Return the response to a request, or None if it waits for reports or for the start of its drop."""
         request, name = waiting.request, waiting.request.bucket
-        unreported = self._unreported(waiting, placement)
+        unreported = self._unreported(waiting)
         if name in self._buckets.dropping:
-            is_due = now_ms >= min(waiting.due_ms, waiting.began_ms + REPORTS_MS)
-            return self._progress(waiting, placement) if is_due or not unreported else None
-        if request.layout != placement.layout:
-            return DropProgress(request.request, placement.layout)
+            is_due = self._step.now_ms >= min(waiting.due_ms, waiting.began_ms + REPORTS_MS)
+            return self._progress(waiting) if is_due or not unreported else None
+        if request.layout != self._placement.layout:
+            return DropProgress(request.request, self._placement.layout)
         if waiting.is_proposed:
-            quorum = len(placement.view.layout.voters) // 2 + 1
-            return OutcomeUnknown(request.request, quorum, 0) if now_ms >= waiting.due_ms else None
-        if refusal := self._refusal(request, placement):
+            quorum = len(self._placement.view.layout.voters) // 2 + 1
+            return OutcomeUnknown(request.request, quorum, 0) if self._step.now_ms >= waiting.due_ms else None
+        if refusal := self._refusal(request):
             return refusal
-        if now_ms >= waiting.due_ms:
-            return Refused(request.request, f"no report from {placement.names(unreported)}: try again", retry=True)
+        if self._step.now_ms >= waiting.due_ms:
+            reason = f"no report from {self._placement.names(unreported)}: try again"
+            return Refused(request.request, reason, retry=True)
         return None
 
-    def _refusal(self, request: DropBucket, placement: Placement) -> Refused | None:
+    def _refusal(self, request: DropBucket) -> Refused | None:
         name = request.bucket
         for member, report in sorted(self._reports.get(name, {}).items()):
             if report.declared_by:
                 return Refused(
                     request.request,
-                    f"node {placement.name_of(member)} would create bucket {name!r} again: remove {report.declared_by} "
-                    "from the configuration of every node, and restart them",
+                    f"node {self._placement.name_of(member)} would create bucket {name!r} again: "
+                    f"remove {report.declared_by} from the configuration of every node, and restart them",
                 )
         if len(self._buckets.dropping) >= DROPS_MAX:
             return Refused(request.request, TOO_MANY_DROPS)
         is_creating = name in self._buckets.entries and name in self._buckets.awaited
-        reason = self._buckets.unavailable(name) if is_creating else cluster_obstacle(placement)
+        reason = self._buckets.unavailable(name) if is_creating else cluster_obstacle(self._placement)
         return Refused(request.request, reason, retry=True) if reason else None
 
-    def _progress(self, waiting: Waiting, placement: Placement) -> DropProgress:
+    def _progress(self, waiting: Waiting) -> DropProgress:
+        placement = self._placement
         request, reports = waiting.request, self._reports.get(waiting.request.bucket, {})
         unsealed = sum(each.unsealed for each in reports.values())
         unsealed += sum(owners[0] not in reports for owners in placement.writers)
@@ -184,22 +187,22 @@ class BucketDrops(Service):
         reports = self._reports.get(waiting.request.bucket, {})
         return {node for node, report in reports.items() if report.asked_at_ms >= waiting.began_ms}
 
-    def _unreported(self, waiting: Waiting, placement: Placement) -> list[NodeId]:
+    def _unreported(self, waiting: Waiting) -> list[NodeId]:
         """Return the live members whose reports a request still needs."""
-        return sorted(placement.members.keys() - placement.down - self._reporters(waiting))
+        return sorted(self._placement.members.keys() - self._placement.down - self._reporters(waiting))
 
-    def _is_finished(self, bucket: str, placement: Placement) -> bool:
+    def _is_finished(self, bucket: str) -> bool:
         """Return True if the first owner of every partition has sealed it."""
         reports = self._reports.get(bucket, {})
-        return all(node in reports and not reports[node].unsealed for node in placement.layout_members)
+        return all(node in reports and not reports[node].unsealed for node in self._placement.layout_members)
 
-    def _report(self, bucket: str, asked_at_ms: int, placement: Placement) -> DropStatusResponse:
-        records, unsealed = self._purge.progress(bucket).records, len(self._purge.unsealed(bucket, placement))
-        declared_by, obstacle = self._buckets.declared_by(bucket), self._own_obstacle(placement)
-        return DropStatusResponse(placement.layout, bucket, asked_at_ms, declared_by, records, unsealed, obstacle)
+    def _report(self, bucket: str, asked_at_ms: int) -> DropStatusResponse:
+        records, unsealed = self._purge.progress(bucket).records, len(self._purge.unsealed(bucket))
+        declared_by, obstacle = self._buckets.declared_by(bucket), self._own_obstacle()
+        return DropStatusResponse(self._placement.layout, bucket, asked_at_ms, declared_by, records, unsealed, obstacle)
 
-    def _own_obstacle(self, placement: Placement) -> str:
-        name = placement.name_of(placement.me)
+    def _own_obstacle(self) -> str:
+        name = self._placement.name_of(self._placement.me)
         if self._store.disk_space == "none":
             return f"the disk of {name} is full: free some space"
         if self._replica.is_cleanup_paused:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.keyspace import PREFIX_BYTES, partition_of_storage_key
@@ -108,7 +108,7 @@ def _stored_name(bucket: str) -> bytes:
 class BucketReports(Service):
     """Responds to surveys. One scan serves all the buckets in question, and repeated requests reuse its result."""
 
-    on_own_report: Callable[[NodeId, BucketStatusResponse, Placement, Now], list[Effect]]  # Set by `BucketChanges`.
+    on_own_report: Callable[[NodeId, BucketStatusResponse], list[Effect]]  # Set by `BucketChanges`.
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
@@ -120,54 +120,50 @@ class BucketReports(Service):
     def handlers(self) -> Handlers:
         return {BucketStatusRequest: self.on_request}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if before is None or before.layout != placement.layout or self._partitions.recovering:
             self._reset()
 
-    def on_request(self, sender: NodeId, request: BucketStatusRequest, placement: Placement, now: Now) -> list[Effect]:
-        return [Send(sender, self.report(sender, request, placement, now.monotonic_ms))]
+    def on_request(self, sender: NodeId, request: BucketStatusRequest) -> list[Effect]:
+        return [Send(sender, self.report(sender, request))]
 
-    def report(
-        self, requester: NodeId, request: BucketStatusRequest, placement: Placement, now_ms: int
-    ) -> BucketStatusResponse:
+    def report(self, requester: NodeId, request: BucketStatusRequest) -> BucketStatusResponse:
         """Return this node's report. If that needs a scan, the requester receives another one after the scan.
 
         The record of a hint is stored like any other, and therefore counts.
         """
         bucket = request.bucket
-        unknown = BucketStatusResponse(request.request, placement.layout, self._replica.votes.voter_id, "unknown")
-        if not bucket or request.number != placement.layout or self._partitions.recovering:
+        unknown = BucketStatusResponse(request.request, self._placement.layout, self._replica.votes.voter_id, "unknown")
+        if not bucket or request.number != self._placement.layout or self._partitions.recovering:
             return unknown  # During a recovery, records may be in quarantine, or may yet arrive.
         is_occupied, expires_at_ms = self._results.get(bucket, (False, 0))
-        if now_ms < expires_at_ms:
+        if self._step.now_ms < expires_at_ms:
             highest_term = self._replica.votes.highest_term
             return replace(unknown, records="some" if is_occupied else "none", highest_term=highest_term)
         if bucket in self._requested or len(self._requested) < BUCKETS_REQUESTED_MAX:
             self._requested.setdefault(bucket, {})[requester] = request
         if self._scan is None:
-            self._timer.by(now_ms)
+            self._timer.by(self._step.now_ms)
         return unknown
 
-    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
+    def _advance(self) -> list[Effect]:
         """Run one slice of the scan. If that completes it, respond to the nodes that have asked."""
         if self._partitions.recovering:
             self._reset()
         if not self._requested:
             return []
-        scan = self._scan = self._scan or BucketScan(self._requested, placement.partitions)
-        self._timer.set(now.monotonic_ms + PAUSE_MS)
+        scan = self._scan = self._scan or BucketScan(self._requested, self._placement.partitions)
+        self._timer.set(self._step.now_ms + PAUSE_MS)
         if not scan.advance(self._store):
             return []
         self._scan = None
-        self._results = {bucket: each for bucket, each in self._results.items() if now.monotonic_ms < each[1]}
-        self._results |= {bucket: (each, now.monotonic_ms + RESULT_MS) for bucket, each in scan.occupied.items()}
+        self._results = {bucket: each for bucket, each in self._results.items() if self._step.now_ms < each[1]}
+        self._results |= {bucket: (each, self._step.now_ms + RESULT_MS) for bucket, each in scan.occupied.items()}
         requests = [each for bucket in scan.occupied for each in self._requested.pop(bucket).items()]
-        reports = [(node, self.report(node, request, placement, now.monotonic_ms)) for node, request in requests]
+        reports = [(node, self.report(node, request)) for node, request in requests]
         effects: list[Effect] = []
         for node, report in reports:
-            effects += (
-                self.on_own_report(node, report, placement, now) if node == placement.me else [Send(node, report)]
-            )
+            effects += self.on_own_report(node, report) if node == self._placement.me else [Send(node, report)]
         return effects
 
     def _reset(self) -> None:

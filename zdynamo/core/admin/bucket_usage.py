@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.events import Effect, Reply
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.replica.partitions import Partition
@@ -169,24 +169,24 @@ class BucketUsages(Service):
     def handlers(self) -> Handlers:
         return {MeasureBuckets: self.on_measure}
 
-    def on_measure(self, client: bytes, request: MeasureBuckets, placement: Placement, now: Now) -> list[Effect]:
+    def on_measure(self, client: bytes, request: MeasureBuckets) -> list[Effect]:
         """Reply with the result of the requested scan or a later one, or else with the number of the scan to poll."""
-        if placement.forming:
-            return [Reply(client, Refused(request.request, placement.forming, retry=True))]
+        if self._placement.forming:
+            return [Reply(client, Refused(request.request, self._placement.forming, retry=True))]
         if self._result and 0 < request.scan <= self._finished:
             return [Reply(client, self._response(request, self._result))]
         unstarted = self._finished + (2 if self._scan else 1)  # A scan in progress may have missed a recent write.
         number = request.scan if 0 < request.scan < unstarted else unstarted
         self._wanted = max(self._wanted, number)
-        self._timer.by(now.monotonic_ms + PAUSE_MS)
+        self._timer.by(self._step.now_ms + PAUSE_MS)
         return [Reply(client, BucketsMeasured(request.request, number, done=False))]
 
-    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
-        self._scan = self._scan or UsageScan(self._replica, _scan_order(placement))
-        if self._scan.advance(placement):
+    def _advance(self) -> list[Effect]:
+        self._scan = self._scan or UsageScan(self._replica, _scan_order(self._placement))
+        if self._scan.advance(self._placement):
             self._scan, self._result, self._finished = None, self._scan, self._finished + 1
         if self._finished < self._wanted:
-            self._timer.set(now.monotonic_ms + PAUSE_MS)
+            self._timer.set(self._step.now_ms + PAUSE_MS)
         return []
 
     def _response(self, request: MeasureBuckets, scan: UsageScan) -> BucketsMeasured | Refused:

@@ -16,13 +16,12 @@ from msgspec.structs import replace
 from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import RETRY_READ_MS
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.events import Effect, Reply
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.records.register import SEQUENCE_BITS
 from zdynamo.core.records.terms import term_after_loss
 from zdynamo.core.replica import partitions, startup_check
 from zdynamo.core.replica.votes import Votes
-from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import CheckpointFailed
@@ -49,7 +48,7 @@ GONE = "the checkpoint has expired, the node has restarted or another backup has
 class Checkpoints(Service):
     """Serves the checkpoint requests of one backup at a time."""
 
-    def __init__(self, context: NodeContext, *, on_damage: Callable[[Now], None]) -> None:
+    def __init__(self, context: NodeContext, *, on_damage: Callable[[], None]) -> None:
         super().__init__(context)
         self._on_damage = on_damage
         self._timer = context.timers.add(self.on_timeout)
@@ -62,14 +61,14 @@ class Checkpoints(Service):
     def handlers(self) -> Handlers:
         return {Checkpoint: self.on_step, ReadCheckpoint: self.on_read}
 
-    def on_step(self, client: bytes, request: Checkpoint, placement: Placement, now: Now) -> list[Effect]:
-        return [Reply(client, self._step(request, placement, now))]
+    def on_step(self, client: bytes, request: Checkpoint) -> list[Effect]:
+        return [Reply(client, self._execute(request))]
 
-    def on_read(self, client: bytes, request: ReadCheckpoint, placement: Placement, now: Now) -> list[Effect]:
+    def on_read(self, client: bytes, request: ReadCheckpoint) -> list[Effect]:
         """Reply with part of a checkpoint file, or with `Overloaded` if too many response bytes are in flight."""
         if request.backup != self._backup:
             return [Reply(client, Refused(request.request, GONE))]
-        self._keep_alive(IDLE_TIMEOUT_MS, now)
+        self._keep_alive(IDLE_TIMEOUT_MS)
         budget = self._congestion.clients
         if client not in budget.exhausted:
             try:
@@ -81,32 +80,32 @@ class Checkpoints(Service):
         self._counters["requests.overloaded"] += 1
         return [Reply(client, Overloaded(request.request, RETRY_READ_MS))]
 
-    def on_timeout(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self) -> list[Effect]:
         """Abandon a backup whose client has timed out."""
         self._end()
         return []
 
-    def _step(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
+    def _execute(self, request: Checkpoint) -> ClientAnswer:
         if request.is_damaged:
-            self._on_damage(now)
+            self._on_damage()
         if request.step == "hold":
-            if refusal := _too_old(request.level, placement.view.layout):
+            if refusal := _too_old(request.level, self._placement.view.layout):
                 return Refused(request.request, refusal)
-            if request.backup != self._backup and now.monotonic_ms < self._busy_until_ms:
+            if request.backup != self._backup and self._step.now_ms < self._busy_until_ms:
                 return Refused(request.request, BUSY)
             self._backup, self._stale_count = request.backup, self._partitions.stale_count
             self._replica.is_cleanup_paused, self._created = True, None
             self._store.begin_checkpoint()
-            self._keep_alive(HOLD_TIMEOUT_MS, now)
+            self._keep_alive(HOLD_TIMEOUT_MS)
         elif request.backup != self._backup:
             return Refused(request.request, GONE)
         elif request.step == "make":
-            return self._create(request, placement, now)
+            return self._create(request)
         else:
             self._end()
         return CheckpointStepped(request.request)
 
-    def _create(self, request: Checkpoint, placement: Placement, now: Now) -> ClientAnswer:
+    def _create(self, request: Checkpoint) -> ClientAnswer:
         if self._created is not None:  # The client has repeated its request, because the disk is slow.
             return replace(self._created, request=request.request)
         if not self._replica.is_cleanup_paused:
@@ -120,15 +119,15 @@ class Checkpoints(Service):
             self._end()
             return Refused(request.request, str(error))
         self._replica.is_cleanup_paused = False
-        self._keep_alive(IDLE_TIMEOUT_MS, now)
+        self._keep_alive(IDLE_TIMEOUT_MS)
         votes = self._replica.votes
-        self._created = CheckpointStepped(request.request, files, votes.highest_term, votes.not_voting(placement))
+        self._created = CheckpointStepped(request.request, files, votes.highest_term, votes.not_voting(self._placement))
         return self._created
 
-    def _keep_alive(self, timeout_ms: int, now: Now) -> None:
+    def _keep_alive(self, timeout_ms: int) -> None:
         """Restart the backup's timeout, and the period in which no other backup may replace it."""
-        self._timer.set(now.monotonic_ms + timeout_ms)
-        self._busy_until_ms = now.monotonic_ms + BUSY_MS
+        self._timer.set(self._step.now_ms + timeout_ms)
+        self._busy_until_ms = self._step.now_ms + BUSY_MS
 
     def _end(self) -> None:
         self._backup, self._busy_until_ms, self._replica.is_cleanup_paused = "", 0, False

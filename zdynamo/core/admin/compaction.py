@@ -2,8 +2,7 @@
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import Service
-from zdynamo.core.events import Effect, Now, Reply
-from zdynamo.core.ring.placement import Placement
+from zdynamo.core.events import Effect, Reply
 from zdynamo.protocol.client import Compact, CompactionProgress, Refused
 
 RESTARTED = "the node restarted during the compaction: run zdynamo compact again"
@@ -15,7 +14,7 @@ class Compaction(Service):
     def handlers(self) -> Handlers:
         return {Compact: self.on_compact}
 
-    def on_compact(self, client: bytes, request: Compact, placement: Placement, now: Now) -> list[Effect]:
+    def on_compact(self, client: bytes, request: Compact) -> list[Effect]:
         """Start a compaction of the whole store if the request asks for one, and reply with its progress."""
         if request.start:
             self._store.compact()
@@ -27,7 +26,7 @@ class Compaction(Service):
         progress = CompactionProgress(request.request, done, status.ranges_done, status.ranges_total, size, error)
         return [Reply(client, progress)]
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return the values of the disk space and compaction metrics. The memory engine has none."""
         if self._store.engine == "memory":
             return {}
@@ -40,6 +39,6 @@ class Compaction(Service):
             "store.compaction_blocked": int(bool(self._store.compaction.error)),
         }
 
-    def notices(self, placement: Placement, now: Now) -> tuple[str, ...]:
+    def notices(self) -> tuple[str, ...]:
         error = self._store.compaction.error
         return (f"disk space cannot be reclaimed because {error}",) if error else ()

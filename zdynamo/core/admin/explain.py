@@ -6,13 +6,12 @@ from msgspec.structs import replace
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.lifetimes import as_read
 from zdynamo.core.records.record import Record, Sibling, digest_of
 from zdynamo.core.records.register import register_in
-from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import is_storage_key, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingState
@@ -37,7 +36,7 @@ class Explanation(Operation):
 class Explanations(Service):
     """Coordinates `Explain` requests, and serves the `Inspect` requests of peers."""
 
-    def __init__(self, context: NodeContext, pending_reason: Callable[[bytes, Now], str]) -> None:
+    def __init__(self, context: NodeContext, pending_reason: Callable[[bytes], str]) -> None:
         super().__init__(context)
         self._timeout_ms = TIMEOUT_FACTOR * context.limits.replica_timeout_ms
         self._pending_reason = pending_reason  # Explains why the dead record under a storage key is not reaped yet.
@@ -45,13 +44,14 @@ class Explanations(Service):
     def handlers(self) -> Handlers:
         return {Explain: self.begin, Inspect: self.inspect, Inspected: self._pending.on_response}
 
-    def begin(self, client: bytes, request: Explain, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, client: bytes, request: Explain, due_ms: int) -> list[Effect]:
         """Start an admitted request by querying the key's owners and fallbacks."""
+        placement = self._placement
         key = storage_key(request.bucket.encode(), request.key, placement.partitions, placement.grouped)
-        due_ms = min(due_ms, now.monotonic_ms + self._timeout_ms)
-        operation = Explanation(client, self._placement_of(request, key, placement), due_ms)
+        due_ms = min(due_ms, self._step.now_ms + self._timeout_ms)
+        operation = Explanation(client, self._placement_of(request, key), due_ms)
         if placement.me in operation.explained.owners or self._replica.hints.targets_of(key):
-            operation.states[placement.me] = self._local_state(key, placement, now)
+            operation.states[placement.me] = self._local_state(key)
         others = (*placement.readers_up[partition_of_storage_key(key)], *placement.fallbacks_of(key))
         operation.waiting = set(others)
         self._pending.add(operation, self)
@@ -60,53 +60,50 @@ class Explanations(Service):
         message = Inspect(operation.number, self._timeout_ms, key)
         return [Send(owner, message) for owner in others]
 
-    def inspect(self, sender: NodeId, message: Inspect, placement: Placement, now: Now) -> list[Effect]:
+    def inspect(self, sender: NodeId, message: Inspect) -> list[Effect]:
         """Respond to a peer with the local state of a key."""
-        if not is_storage_key(message.key, placement.partitions, placement.grouped):
+        if not is_storage_key(message.key, self._placement.partitions, self._placement.grouped):
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
-        return [Send(sender, Inspected(message.request, self._local_state(message.key, placement, now)))]
+        return [Send(sender, Inspected(message.request, self._local_state(message.key)))]
 
-    def on_response(
-        self, sender: NodeId, message: Inspected, operation: Explanation, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, sender: NodeId, message: Inspected, operation: Explanation) -> list[Effect]:
         if not self._pending.stop_waiting(operation, sender):
             return []
         operation.states[sender] = replace(message.state, node=sender, reachable=True)
         return [] if operation.waiting else self._reply(operation)
 
-    def on_failure(
-        self, replica: NodeId, operation: Explanation, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
+    def on_failure(self, replica: NodeId, operation: Explanation, *, unavailable: bool = False) -> list[Effect]:
         """Stop waiting for a replica, and reply if it was the last."""
         operation.waiting.discard(replica)
         return [] if operation.answered or operation.waiting else self._reply(operation)
 
-    def on_timeout(self, operation: Explanation, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, operation: Explanation) -> list[Effect]:
         """Reply with the states collected so far, reporting the other owners as unreachable."""
         return self._reply(operation)
 
-    def _placement_of(self, request: Explain, key: bytes, placement: Placement) -> Explained:
+    def _placement_of(self, request: Explain, key: bytes) -> Explained:
         """Return a response with the key's placement and bucket settings, but no replica states."""
         partition = partition_of_storage_key(key)
-        owners, fallbacks = placement.readers_of(key), placement.ring.fallbacks(partition)
+        owners = self._placement.readers_of(key)
+        fallbacks = self._placement.ring.fallbacks(partition)
         settings = replace(self._buckets.of(request.bucket), name=request.bucket)
         return Explained(request.request, partition, owners, fallbacks, settings, ())
 
-    def _local_state(self, key: bytes, placement: Placement, now: Now) -> ReplicaState:
+    def _local_state(self, key: bytes) -> ReplicaState:
         """Return the local state of a key, without its values."""
         copy, partition = self._replica.load(key), self._partitions.of(key)
         record = copy.record
         dead = bool(copy.encoded) and self._replica.is_dead(key, record)
         return ReplicaState(
-            placement.me,
+            self._placement.me,
             reachable=True,
-            settled=partition.number in placement.read_here and partition.is_settled,
+            settled=partition.number in self._placement.read_here and partition.is_settled,
             round=partition.round,
             digest=digest_of(copy.encoded),
             clock=record.clock.entries,
             cloud=record.clock.cloud,
             siblings=_register_state(record) or tuple(map(_sibling_state, as_read(record).siblings)),
-            waits=self._pending_reason(key, now) if partition.owned and dead else "",
+            waits=self._pending_reason(key) if partition.owned and dead else "",
             hint=",".join(self._replica.hints.targets_of(key)),
         )
 

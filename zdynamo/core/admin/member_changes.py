@@ -7,9 +7,9 @@ Requests are therefore idempotent, and the change continues if the client discon
 from collections.abc import Collection, Sequence
 
 from zdynamo.core.component import Component, Handlers
-from zdynamo.core.events import Effect, Now, Reply, ToRouter
+from zdynamo.core.events import Effect, Reply, ToRouter
 from zdynamo.core.ring.layout import owners_min
-from zdynamo.core.ring.placement import UNAVAILABLE, Placement
+from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.protocol.client import ChangeMember, ConversionStarted, ConvertPlacement, MemberChanged, Refused, Topology
 from zdynamo.protocol.cluster import MemberStatus, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import AmendLayout, View
@@ -24,15 +24,17 @@ class MemberChanges(Component):
     def handlers(self) -> Handlers:
         return {ChangeMember: self.on_change, ConvertPlacement: self.on_convert}
 
-    def on_change(self, client: bytes, request: ChangeMember, placement: Placement, now: Now) -> list[Effect]:
+    def on_change(self, client: bytes, request: ChangeMember) -> list[Effect]:
         """Pass a join, leave or remove request to the membership (router) thread, or refuse it."""
-        if reason := refusal_reason([request], placement.view):
+        if reason := refusal_reason([request], self._placement.view):
             return [Reply(client, Refused(request.request, reason))]
         change = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
-        return [ToRouter(placement.view.cluster, placement.me, change), Reply(client, MemberChanged(request.request))]
+        to_router = ToRouter(self._placement.view.cluster, self._placement.me, change)
+        return [to_router, Reply(client, MemberChanged(request.request))]
 
-    def on_convert(self, client: bytes, request: ConvertPlacement, placement: Placement, now: Now) -> list[Effect]:
+    def on_convert(self, client: bytes, request: ConvertPlacement) -> list[Effect]:
         """Request the amendment that begins the conversion, unless it has begun."""
+        placement = self._placement
         layout = placement.view.layout
         started = Reply(client, ConversionStarted(request.request))
         if layout.placement != "scattered":

@@ -10,7 +10,6 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.durations import BOUNDS_US, DurationRecorder
 from zdynamo.core.events import Effect, Now, Reply
-from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import (
     AwaitedBucket,
     ClientLimits,
@@ -35,9 +34,8 @@ class Status(Service):
         self,
         context: NodeContext,
         components: Sequence[Component],
-        hints: Callable[[Now], tuple[HintsHeld, ...]],
+        hints: Callable[[], tuple[HintsHeld, ...]],
         awaited: Callable[[], tuple[AwaitedBucket, ...]],
-        now: Now,
     ) -> None:
         super().__init__(context)
         self.requests = RequestStatistics()
@@ -45,48 +43,51 @@ class Status(Service):
         self._components = (self, *components)
         self._hints = hints
         self._awaited = awaited
-        self._started_at_ms = now.monotonic_ms
+        self._started_at_ms = self._step.now_ms
         self._described: tuple[Now, NodeDescription] | None = None
 
     def handlers(self) -> Handlers:
         return {DescribeCluster: self.describe_cluster, DescribeNode: self.describe_node}
 
-    def describe_cluster(self, client: bytes, request: DescribeCluster, placement: Placement, now: Now) -> list[Effect]:
-        view, limits = placement.view, ClientLimits(self._limits.key_bytes_max, self._limits.value_bytes_max)
+    def describe_cluster(self, client: bytes, request: DescribeCluster) -> list[Effect]:
+        view = self._placement.view
+        limits = ClientLimits(self._limits.key_bytes_max, self._limits.value_bytes_max)
         # Clients read a bucket's consistency from the layout, and would take an awaited bucket for an ordinary one.
         buckets = tuple(each for each in self._buckets.table if not self._buckets.unavailable(each.name))
         topology = Topology(
             request.request, view.cluster, view.me.id, view.constants, view.members, view.layout, view.number,
-            view.table_digest, buckets, limits, view.removed, view.level, now.monotonic_ms - self._started_at_ms,
+            view.table_digest, buckets, limits, view.removed, view.level, self._step.now_ms - self._started_at_ms,
             self._awaited(), self._clock.fastest_wall_ms,
         )  # fmt: skip
         return [Reply(client, topology)]
 
-    def describe_node(self, client: bytes, request: DescribeNode, placement: Placement, now: Now) -> list[Effect]:
+    def describe_node(self, client: bytes, request: DescribeNode) -> list[Effect]:
         """Reply with a brief description, or with a full one that all requests of this event-loop iteration share.
 
         Clients send this request to probe a node that is slow, and it is never shed. If each one were costly, the
         probes alone would keep the node overloaded.
         """
         if request.is_brief:
-            return [Reply(client, self._describe_briefly(request.request, placement))]
-        if self._described is None or self._described[0] is not now:
-            self._described = now, self._describe(placement, now)
+            return [Reply(client, self._describe_briefly(request.request))]
+        if self._described is None or self._described[0] is not self._step.now:
+            self._described = self._step.now, self._describe()
         return [Reply(client, replace(self._described[1], request=request.request))]
 
-    def _describe_briefly(self, request: bytes, placement: Placement) -> NodeDescription:
-        view = placement.view
+    def _describe_briefly(self, request: bytes) -> NodeDescription:
+        view = self._placement.view
         counters = {"partitions.recovering": self._counters.get("partitions.recovering", 0)}
         return NodeDescription(
             request, view.me.id, view.me.name, view.cluster, counters, notices=(), engine="", durability="",
             uptime_ms=0, hints=(), statistics=NO_STATISTICS, version=__version__,
         )  # fmt: skip
 
-    def _describe(self, placement: Placement, now: Now) -> NodeDescription:
-        view, store, counters = placement.view, self._store, dict(self._counters)
+    def _describe(self) -> NodeDescription:
+        view = self._placement.view
+        store = self._store
+        counters = dict(self._counters)
         for component in self._components:
-            counters |= component.statistics(placement, now)
-        notices = tuple(notice for component in self._components for notice in component.notices(placement, now))
+            counters |= component.statistics()
+        notices = tuple(notice for component in self._components for notice in component.notices())
         sizes = StoreSizes(self._replica.keys, *store.sizes())
         digests = Digests(view.table_digest, view.layout.digest, self._buckets.digest)
         statistics = Statistics(
@@ -97,20 +98,21 @@ class Status(Service):
         wall_ms, latest_wall_ms = (clock.wall_ms, clock.latest_wall_ms) if clock.is_trusted else (0, 0)
         return NodeDescription(
             b"", view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
-            now.monotonic_ms - self._started_at_ms, self._hints(now), statistics, __version__, NEWEST_LEVEL, view.level,
-            self._replica.votes.not_voting(placement), wall_ms, self._round_trips.describe(placement), latest_wall_ms,
+            self._step.now_ms - self._started_at_ms, self._hints(), statistics, __version__, NEWEST_LEVEL, view.level,
+            self._replica.votes.not_voting(self._placement), wall_ms, self._round_trips.describe(), latest_wall_ms,
         )  # fmt: skip
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        rate = self._throttle.transfers.rate(now.monotonic_ms)
+    def statistics(self) -> dict[str, int]:
+        rate = self._throttle.transfers.rate(self._step.now_ms)
         return self._pending.statistics() | {
             "reads.with_siblings": self.requests.siblings,
             "throttle.bytes_per_s": rate,
             "store.slow": int(self._store.syncs.slow_ms > 0),
         }
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Yield operator notices about replication, unavailable members, diverging views and a slow disk."""
+        placement = self._placement
         view = placement.view
         replicas = min(map(len, placement.readers))
         if placement.forming:
@@ -130,4 +132,4 @@ class Status(Service):
             others = ", ".join(sorted(placement.name_of(node) for node in view.buckets_differ))
             yield f"bucket tables differ: {others} (compare [buckets] in their configuration)"
         yield from self._store.syncs.notices()
-        yield from self._buckets.notices(now.monotonic_ms)
+        yield from self._buckets.notices(self._step.now_ms)

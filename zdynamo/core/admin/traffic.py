@@ -12,9 +12,8 @@ from msgspec import Struct
 from zdynamo.core.admin.request_metrics import WAITING_MAX
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.events import Effect, Reply
 from zdynamo.core.records.record import CLIENT_BYTES
-from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.keyspace import BUCKET_BYTES_MAX, GROUP_END, group_of
 from zdynamo.protocol.client import (
@@ -175,21 +174,21 @@ class Traffic(Service):
             for sample in self.samples:
                 sample.on_response(response, now_us)
 
-    def _begin(self, client: bytes, request: SampleTraffic, placement: Placement, now: Now) -> list[Effect]:
+    def _begin(self, client: bytes, request: SampleTraffic) -> list[Effect]:
         if not 0 < request.duration_ms <= DURATION_MS_MAX:
             return [Reply(client, Refused(request.request, WRONG_DURATION))]
         if len(self.samples) >= SAMPLES_MAX:
             return [Reply(client, Refused(request.request, TOO_MANY_SAMPLES, retry=True))]
-        sample = Sample(client, request, now.monotonic_ms, self._limits.key_bytes_max, placement.grouped)
+        sample = Sample(client, request, self._step.now_ms, self._limits.key_bytes_max, self._placement.grouped)
         self.samples.append(sample)
         self._timer.by(sample.ends_at_ms)
         return []
 
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
-        ended = [sample for sample in self.samples if sample.ends_at_ms <= now.monotonic_ms]
+    def _on_timer(self) -> list[Effect]:
+        ended = [sample for sample in self.samples if sample.ends_at_ms <= self._step.now_ms]
         self.samples = [sample for sample in self.samples if sample not in ended]
         self._timer.set(min((sample.ends_at_ms for sample in self.samples), default=NEVER))
-        return [sample.reply(now.monotonic_ms) for sample in ended]
+        return [sample.reply(self._step.now_ms) for sample in ended]
 
 
 def _size_of(response: ClientAnswer) -> int:

@@ -3,9 +3,10 @@
 from collections.abc import Iterator
 
 from zdynamo.core.component import Component, Handlers
-from zdynamo.core.events import Effect, Now, Reply, ToRouter
+from zdynamo.core.events import Effect, Reply, ToRouter
 from zdynamo.core.peers.handshake import Handshakes
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.protocol.client import FinalizeStarted, FinalizeUpgrade, Refused
 from zdynamo.protocol.internal import PrepareLevel
 from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES
@@ -14,24 +15,26 @@ from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES
 class Upgrades(Component):
     """Serves `zdynamo upgrade finalize`."""
 
-    def __init__(self, handshakes: Handshakes) -> None:
+    def __init__(self, step: Step, handshakes: Handshakes) -> None:
+        super().__init__(step)
         self._handshakes = handshakes
 
     def handlers(self) -> Handlers:
         return {FinalizeUpgrade: self.on_finalize}
 
-    def on_finalize(self, client: bytes, request: FinalizeUpgrade, placement: Placement, now: Now) -> list[Effect]:
+    def on_finalize(self, client: bytes, request: FinalizeUpgrade) -> list[Effect]:
         """Ask the membership thread to raise the feature level, or refuse. A repeated request changes nothing."""
-        view, started = placement.view, Reply(client, FinalizeStarted(request.request))
+        view = self._placement.view
+        started = Reply(client, FinalizeStarted(request.request))
         if request.level <= view.level.prepared:
             return [started]
-        if obstacle := _find_obstacle(request.level, placement, self._handshakes):
+        if obstacle := _find_obstacle(request.level, self._placement, self._handshakes):
             return [Reply(client, Refused(request.request, obstacle))]
-        return [ToRouter(view.cluster, placement.me, PrepareLevel(request.level)), started]
+        return [ToRouter(view.cluster, self._placement.me, PrepareLevel(request.level)), started]
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Yield the `status` notice about an unfinished upgrade, if there is one."""
-        level = placement.view.level
+        level = self._placement.view.level
         if level.active < level.prepared:
             yield f"feature level {level.prepared} is prepared but not active: see zdynamo upgrade status"
         elif level.active < NEWEST_LEVEL:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
@@ -38,31 +38,32 @@ class Voters(Service):
     def handlers(self) -> Handlers:
         return {NotVoting: self.on_announcement}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         placement.drop_former_members(self._announcements)
         if self._replica.votes.not_voting(placement):
-            self._timer.by(now.monotonic_ms)
+            self._timer.by(self._step.now_ms)
 
-    def on_announcement(self, sender: NodeId, message: NotVoting, placement: Placement, now: Now) -> list[Effect]:
-        self._announcements[sender] = Announcement(message.partitions, now.monotonic_ms + ANNOUNCEMENT_TTL_MS)
+    def on_announcement(self, sender: NodeId, message: NotVoting) -> list[Effect]:
+        self._announcements[sender] = Announcement(message.partitions, self._step.now_ms + ANNOUNCEMENT_TTL_MS)
         return []
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
-        if not placement.view.layout.has_linearizable("active"):
+    def statistics(self) -> dict[str, int]:
+        if not self._placement.view.layout.has_linearizable("active"):
             return {}
-        missing = self._missing_majorities(placement, now)
-        behind = placement.read_here.intersection(self._replica.votes.not_voting(placement))
+        missing = self._missing_majorities()
+        behind = self._placement.read_here.intersection(self._replica.votes.not_voting(self._placement))
         return {
             "linearizable.owners_down": len(missing.down),
             "linearizable.owners_incomplete": len(missing.incomplete),
             "linearizable.catching_up": len(behind.difference(missing.partitions)),
         }
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        missing, ring = self._missing_majorities(placement, now), placement.ring
+    def notices(self) -> Iterator[str]:
+        missing = self._missing_majorities()
+        ring = self._placement.ring
         if missing.down:
             owners = {owner for number in missing.down for each in ring.voting_sets(number) for owner in each}
-            down = placement.names_to_start(owners)
+            down = self._placement.names_to_start(owners)
             cause = f"owners are down: start {down}" if down else "new owners are not admitted yet"
             yield f"{len(missing.down)} partitions have no voting majority because {cause}"
         if missing.incomplete:
@@ -70,12 +71,15 @@ class Voters(Service):
                 f"{len(missing.incomplete)} partitions have no voting majority because too few owners have complete "
                 "data: reattach any missing disks, then run zdynamo bucket recover"
             )
-        if behind := set(self._replica.votes.not_voting(placement)).difference(missing.incomplete):
+        if behind := set(self._replica.votes.not_voting(self._placement)).difference(missing.incomplete):
             yield f"cannot vote in {len(behind)} partitions until it has caught up on linearizable buckets"
 
-    def _missing_majorities(self, placement: Placement, now: Now) -> MissingMajorities:
+    def _missing_majorities(self) -> MissingMajorities:
+        placement = self._placement
         announced = {
-            node: each.partitions for node, each in self._announcements.items() if now.monotonic_ms < each.expires_at_ms
+            node: each.partitions
+            for node, each in self._announcements.items()
+            if self._step.now_ms < each.expires_at_ms
         }
         announced[placement.me] = self._replica.votes.not_voting(placement)
         not_voting = {node: announced.get(node, ()) for node in placement.members if node not in placement.down}
@@ -84,10 +88,10 @@ class Voters(Service):
             self._counted = placement, not_voting, missing
         return self._counted[2]
 
-    def _announce(self, placement: Placement, now: Now) -> list[Effect]:
+    def _announce(self) -> list[Effect]:
         """Send the partitions to all peers, and repeat until an empty list has been sent."""
-        message = NotVoting(self._replica.votes.not_voting(placement))
+        message = NotVoting(self._replica.votes.not_voting(self._placement))
         if message.partitions:
-            self._timer.set(now.monotonic_ms + ANNOUNCE_MS)
-        peers = placement.others_up(placement.members)
+            self._timer.set(self._step.now_ms + ANNOUNCE_MS)
+        peers = self._placement.others_up(self._placement.members)
         return [Send(peer, message) for peer in peers if self._has_handshake(peer)]

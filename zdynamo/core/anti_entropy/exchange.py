@@ -14,6 +14,7 @@ from zdynamo.core.anti_entropy.hashes import root_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, RecordExchange
 from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, leaves_of
+from zdynamo.core.step import Step
 from zdynamo.core.tasks.task import Task
 from zdynamo.keyspace import partition_of_storage_key, partition_range
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
@@ -35,22 +36,22 @@ class Exchange(Task):
 
     def __init__(
         self,
+        step: Step,
         records: RecordExchange,
         peer: NodeId,
         partition: int,
         *,
         numbers: Iterator[int],
         response_times: ResponseTimes,
-        now_ms: int,
     ) -> None:
         """Create an exchange that takes its request numbers from `numbers`."""
-        super().__init__(records.account, response_times)
+        super().__init__(step, records.account, response_times)
         self._local = records.replica.partitions[partition]
         self._records = records
         self._numbers = numbers
         self.peer = peer
         self.partition = partition
-        self.began_ms = now_ms
+        self.began_ms = step.now_ms
         self.awaits_scan = False  # Only one exchange may scan local keys in a step.
         self.differs = False  # True if a leaf differed in both comparisons.
         self.found_wrong_tree = False  # True if the tree of either side does not match its records.
@@ -88,12 +89,13 @@ class Exchange(Task):
     async def _compare_leaves(self) -> dict[int, int]:
         """Return the difference between the two trees at each leaf where they differ."""
         local = self._local
-        self._account.spend(8 * leaves_of(self.placement.partitions))
-        request = CompareHashes(next(self._numbers), self.placement.layout, self.partition, root_of(local), local.round)
+        self._account.spend(8 * leaves_of(self._placement.partitions))
+        number = next(self._numbers)
+        request = CompareHashes(number, self._placement.layout, self.partition, root_of(local), local.round)
         remote = await self.ask(self.peer, request, Hashes)
         root = root_of(local)
         if root in (UNKNOWN, BUILDING):
-            raise self.fault_of(self.placement.me, RECOVERING if root == UNKNOWN else NOT_BUILT)
+            raise self.fault_of(self._placement.me, RECOVERING if root == UNKNOWN else NOT_BUILT)
         if remote.same:
             return {}
         if not remote.hashes:
@@ -105,7 +107,7 @@ class Exchange(Task):
 
     async def _repair_keys(self, leaves: frozenset[int]) -> None:
         """Fetch the peer's keys in these leaves page by page, and swap the records that differ."""
-        if len(leaves) > leaves_of(self.placement.partitions) // 2:
+        if len(leaves) > leaves_of(self._placement.partitions) // 2:
             leaves = frozenset()  # Selects all leaves.
         self._after = b""
         await self._pace()
@@ -137,7 +139,7 @@ class Exchange(Task):
         done = [keys.popleft() for _ in range(min(swapped.done, len(keys)))]
         if not done or not {key for key, _ in swapped.records} <= set(done):
             raise self.fault_of(self.peer, INVALID_RESPONSE)
-        counts, _ = self._records.merge(self.partition, swapped.round, swapped.records, self.placement)
+        counts, _ = self._records.merge(self.partition, swapped.round, swapped.records, self._placement)
         unmerged = {key for key, _ in swapped.records[counts.done :]}  # Merged records may exceed one step's limit.
         keys.extendleft(key for key in reversed(done) if key in unmerged)
         self.stored_here += counts.stored
@@ -156,7 +158,7 @@ class Exchange(Task):
 
     def _check_settled(self) -> None:
         if not self._local.is_settled:
-            raise self.fault_of(self.placement.me, RECOVERING)
+            raise self.fault_of(self._placement.me, RECOVERING)
 
     def _compare_keys(self, page: LeafKeys, leaves: frozenset[int]) -> tuple[deque[bytes], bool]:
         """Compare a slice of local keys with the peer's page. Return the keys to swap, and whether the page is done."""

@@ -13,7 +13,7 @@ from xxhash import xxh3_64_intdigest
 from zdynamo.core.background.throttle import RECORD_BYTES, Account
 from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now
+from zdynamo.core.events import Effect, LogEvent
 from zdynamo.core.pending import Operation
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER, Timer
@@ -64,44 +64,42 @@ class Handoff(Service):
         self._retarget_cursor: tuple[NodeId, bytes] | None = None  # None if no scan is needed.
         self._needs_rescan = False  # The current scan has passed a hint that it could not retarget.
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if before is None or before.layout != placement.layout:
             self._retarget_cursor = "", b""
         placement.drop_former_members(self._replays)
-        self._update_ages(now)
-        self._timer.set(now.monotonic_ms if self._hints.backlogs else NEVER)
+        self._update_ages()
+        self._timer.set(self._step.now_ms if self._hints.backlogs else NEVER)
 
-    def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timer(self) -> list[Effect]:
         """Redirect hints whose target no longer owns the key, and send more hints to each reachable target."""
-        self._update_ages(now)
+        self._update_ages()
         if not self._hints.backlogs:
             return []
-        pause_ms = self._account.pause_ms(now.monotonic_ms)
-        self._timer.set(now.monotonic_ms + (pause_ms or RETRY_MS))
+        pause_ms = self._account.pause_ms(self._step.now_ms)
+        self._timer.set(self._step.now_ms + (pause_ms or RETRY_MS))
         if pause_ms:
             return []
         effects: list[Effect] = []
-        if self._retarget_cursor is None and not self._hints.backlogs.keys() <= placement.members.keys():
+        if self._retarget_cursor is None and not self._hints.backlogs.keys() <= self._placement.members.keys():
             self._retarget_cursor = "", b""
         if self._retarget_cursor is not None:
-            self._retarget_batch(placement, now)
+            self._retarget_batch()
         for target in list(self._hints.backlogs):
-            if placement.is_down(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
+            if self._placement.is_down(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
                 continue
             replay = self._replays.setdefault(target, Replay())
-            if now.monotonic_ms >= replay.paused_until_ms:
-                effects += self._fill_window(target, replay, placement, now)
+            if self._step.now_ms >= replay.paused_until_ms:
+                effects += self._fill_window(target, replay)
             else:
                 self._timer.by(replay.paused_until_ms)
         return effects
 
-    def on_response(
-        self, replica: NodeId, message: ReplicaStored, operation: ReplayedHint, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, replica: NodeId, message: ReplicaStored, operation: ReplayedHint) -> list[Effect]:
         """Remove a hint that its target has stored durably, unless the record changed or a backup needs it."""
         if self._replica.is_cleanup_paused:
-            return self.on_failure(replica, operation, placement, now)  # The hint is sent again later.
+            return self.on_failure(replica, operation)  # The hint is sent again later.
         if replica != operation.target:
             return []
         self._finish(operation)
@@ -111,40 +109,38 @@ class Handoff(Service):
             partition = self._partitions.of(key)
             if not (partition.owned or partition.left_over or self._hints.targets_of(key)):
                 self._replica.drop(key)
-        self._timer.by(now.monotonic_ms)
+        self._timer.by(self._step.now_ms)
         if target in self._hints.backlogs:
             return []
         self._replays.pop(target, None)
-        self._update_ages(now)
-        return [LogEvent("hints.replayed", {"member": placement.name_of(target)})]
+        self._update_ages()
+        return [LogEvent("hints.replayed", {"member": self._placement.name_of(target)})]
 
-    def on_failure(
-        self, replica: NodeId, operation: ReplayedHint, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
+    def on_failure(self, replica: NodeId, operation: ReplayedHint, *, unavailable: bool = False) -> list[Effect]:
         """Keep the hint, and pause the replay to its target."""
         if replica != operation.target:
             return []
         self._finish(operation)
-        operation.replay.paused_until_ms = now.monotonic_ms + RETRY_MS
+        operation.replay.paused_until_ms = self._step.now_ms + RETRY_MS
         return []
 
-    def on_timeout(self, operation: ReplayedHint, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, operation: ReplayedHint) -> list[Effect]:
         """Treat a timeout as a failed delivery."""
-        return self.on_failure(operation.target, operation, placement, now)
+        return self.on_failure(operation.target, operation)
 
-    def describe(self, now: Now) -> tuple[HintsHeld, ...]:
+    def describe(self) -> tuple[HintsHeld, ...]:
         """Return the count, size and age of the hints for each target."""
-        self._update_ages(now)
+        self._update_ages()
         return tuple(
-            HintsHeld(target, hints.count, hints.bytes, now.monotonic_ms - self._pending_since_ms[target])
+            HintsHeld(target, hints.count, hints.bytes, self._step.now_ms - self._pending_since_ms[target])
             for target, hints in sorted(self._hints.backlogs.items())
         )
 
-    def _update_ages(self, now: Now) -> None:
+    def _update_ages(self) -> None:
         since_ms = self._pending_since_ms
-        self._pending_since_ms = {target: since_ms.get(target, now.monotonic_ms) for target in self._hints.backlogs}
+        self._pending_since_ms = {target: since_ms.get(target, self._step.now_ms) for target in self._hints.backlogs}
 
-    def _retarget_batch(self, placement: Placement, now: Now) -> None:
+    def _retarget_batch(self) -> None:
         """Scan the next batch of hints, and retarget those whose target no longer owns the key."""
         assert self._retarget_cursor is not None
         first, after = self._retarget_cursor
@@ -152,17 +148,17 @@ class Handoff(Service):
         for target in sorted(target for target in self._hints.backlogs if target >= first):
             for key in list(islice(self._hints.keys(target, after if target == first else b""), SCAN_MAX)):
                 self._retarget_cursor = target, key
-                owners = [owner for owner in placement.writers_of(key) if owner in placement.members]
-                if target not in owners and not self._retarget(owners, target, key, placement):
+                owners = [owner for owner in self._placement.writers_of(key) if owner in self._placement.members]
+                if target not in owners and not self._retarget(owners, target, key):
                     self._needs_rescan = True
                 scanned += 1
             if scanned >= SCAN_MAX:
-                self._timer.by(now.monotonic_ms + SCAN_PAUSE_MS)
+                self._timer.by(self._step.now_ms + SCAN_PAUSE_MS)
                 return
         self._retarget_cursor = ("", b"") if self._needs_rescan else None
         self._needs_rescan = False
 
-    def _retarget(self, owners: list[NodeId], before: NodeId, key: bytes, placement: Placement) -> bool:
+    def _retarget(self, owners: list[NodeId], before: NodeId, key: bytes) -> bool:
         """Retarget a hint to the owners. Return False and keep the hint if there is no owner.
 
         The limits do not apply, because the record is stored already, and full backlogs could wait for each other.
@@ -171,14 +167,14 @@ class Handoff(Service):
             return False
         size = len(self._replica.fetch(key))
         for owner in owners:
-            if owner != placement.me:
+            if owner != self._placement.me:
                 self._hints.add(owner, key, size)
-            if before not in placement.members and self._hints.is_full(owner):
+            if before not in self._placement.members and self._hints.is_full(owner):
                 self._hints.full_heirs[before] = owner
         self._hints.remove(before, key)
         return True
 
-    def _fill_window(self, target: NodeId, replay: Replay, placement: Placement, now: Now) -> list[Effect]:
+    def _fill_window(self, target: NodeId, replay: Replay) -> list[Effect]:
         """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""
         effects: list[Effect] = []
         window = WINDOW * self._round_trips.window([target])
@@ -186,25 +182,25 @@ class Handoff(Service):
             if replay.in_flight >= window or replay.bytes_in_flight >= WINDOW_BYTES:
                 return effects
             if scanned == SCAN_MAX:
-                self._timer.by(now.monotonic_ms + SCAN_PAUSE_MS)
+                self._timer.by(self._step.now_ms + SCAN_PAUSE_MS)
                 return effects
             replay.after = key
-            if target not in placement.writers_of(key):
+            if target not in self._placement.writers_of(key):
                 self._retarget_cursor = self._retarget_cursor or ("", b"")  # A restarted scan might never end.
                 continue
             record = self._replica.fetch(key)
             if record:
-                effects += self._send(target, key, record, replay, now)
+                effects += self._send(target, key, record, replay)
             elif self._partitions.of(key).is_settled:  # Otherwise the record may return from quarantine.
                 self._hints.remove(target, key)
         if not replay.in_flight:
             replay.after = b""
-            replay.paused_until_ms = now.monotonic_ms + RETRY_MS
+            replay.paused_until_ms = self._step.now_ms + RETRY_MS
         return effects
 
-    def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay, now: Now) -> list[Effect]:
+    def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay) -> list[Effect]:
         timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, TIMEOUT_MS)
-        due_ms = now.monotonic_ms + timeout_ms
+        due_ms = self._step.now_ms + timeout_ms
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
         self._pending.mark_answered(operation)  # no client waits for it
@@ -212,7 +208,7 @@ class Handoff(Service):
         replay.in_flight += 1
         replay.bytes_in_flight += operation.size
         request = ReplayHint(operation.number, timeout_ms, self._partitions.of(key).round, key, record)
-        return self._response_times.send([target], request, ReplicaStored, now.monotonic_ms)
+        return self._response_times.send([target], request, ReplicaStored)
 
     def _finish(self, operation: ReplayedHint) -> None:
         self._pending.drop(operation)

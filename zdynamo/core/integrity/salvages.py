@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now
+from zdynamo.core.events import Effect, LogEvent
 from zdynamo.core.ring.placement import Placement
 
 POLL_MS = 1_000
@@ -18,31 +18,31 @@ class Salvages(Service):
         self._timer = context.timers.add(self._on_timer)
         self._damaged = self._store.damaged_stores
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if self._damaged.is_pending:
-            self._timer.by(now.monotonic_ms + POLL_MS)
+            self._timer.by(self._step.now_ms + POLL_MS)
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         if self._store.engine == "memory":
             return {}
         return {
-            "store.salvages": self._damaged.count_since(now.wall_ms - 30 * DAY_MS),
+            "store.salvages": self._damaged.count_since(self._step.now.wall_ms - 30 * DAY_MS),
             "store.damaged_kept": len(self._damaged.kept()),
         }
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
-        if self._damaged.count_since(now.wall_ms - DAY_MS):
+    def notices(self) -> Iterator[str]:
+        if self._damaged.count_since(self._step.now.wall_ms - DAY_MS):
             yield "a damaged store was salvaged in the last 24 hours: check the disk"
         for path in self._damaged.kept():
             yield f"{path} may have the last copy of some writes: keep it until you have verified your data"
 
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+    def _on_timer(self) -> list[Effect]:
         if not self._damaged.is_pending:
             return []
         # Until a peer is reached, the layout may come from a stale membership, and omit partitions that must recover.
-        is_isolated = not any(map(self._has_handshake, placement.others_up(placement.members)))
-        if is_isolated or self._partitions.recovering or self._replica.votes.incomplete(placement):
-            self._timer.set(now.monotonic_ms + POLL_MS)
+        is_isolated = not any(map(self._has_handshake, self._placement.others_up(self._placement.members)))
+        if is_isolated or self._partitions.recovering or self._replica.votes.incomplete(self._placement):
+            self._timer.set(self._step.now_ms + POLL_MS)
             return []
         self._damaged.delete()
         return [LogEvent("store.repaired", {})]

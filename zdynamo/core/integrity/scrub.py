@@ -11,7 +11,7 @@ from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.background.slices import Slice
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now
+from zdynamo.core.events import Effect, LogEvent
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, SalvageBlocked
 from zdynamo.keyspace import PREFIX_BYTES
@@ -33,57 +33,58 @@ class _Progress(Struct, array_like=True):
 class Scrub(Service):
     """Schedules scrubs, and continues them after a restart."""
 
-    def __init__(self, context: NodeContext, now: Now) -> None:
+    def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
         self._timer = context.timers.add(self._on_timer)
         self._interval_ms = self._limits.scrub_interval_ms if self._store.durable else 0
         self._save_at_ms = 0
         self._obstacle = ""  # Why the damage in the next slice cannot be salvaged.
         saved = self._store.get(KEY)
-        self._progress = msgpack.decode(saved, type=_Progress) if saved else _Progress(now.wall_ms)
+        self._progress = msgpack.decode(saved, type=_Progress) if saved else _Progress(self._step.now.wall_ms)
         if self._interval_ms and not saved:
-            self._save(now)
+            self._save()
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if before is None and self._interval_ms:
-            self._timer.by(now.monotonic_ms)
+            self._timer.by(self._step.now_ms)
 
-    def start(self, now: Now) -> None:
+    def start(self) -> None:
         """Start a scrub, or continue an unfinished one."""
         if self._progress.next_key is None:
             self._progress.next_key = b""
-        self._timer.by(now.monotonic_ms)
+        self._timer.by(self._step.now_ms)
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         if not self._interval_ms and not self._obstacle:  # A backup can start a scrub although none is scheduled.
             return {}
         return {
             "scrub.blocked": int(bool(self._obstacle)),
-            "scrub.age_s": self._age_ms(now) // 1000,
-            "scrub.overdue": int(self._is_overdue(now)),
-            "scrub.remaining": self._remaining(placement),
+            "scrub.age_s": self._age_ms() // 1000,
+            "scrub.overdue": int(self._is_overdue()),
+            "scrub.remaining": self._remaining(),
         }
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         if self._obstacle:
             yield f"the scrub found damage that cannot be salvaged: {self._obstacle}"
-        elif self._is_overdue(now):
-            yield f"the scrub is overdue, with {self._remaining(placement)} partitions left to read"
+        elif self._is_overdue():
+            yield f"the scrub is overdue, with {self._remaining()} partitions left to read"
 
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+    def _on_timer(self) -> list[Effect]:
         if self._progress.next_key is not None:
-            return self._read_slice(self._progress.next_key, placement, now)
+            return self._read_slice(self._progress.next_key)
         if not self._interval_ms:
             return []
-        share = 1 - JITTER * xxh3_64_intdigest(placement.me.encode()) / 2**64
-        wait_ms = int(share * self._interval_ms) - self._age_ms(now)
+        share = 1 - JITTER * xxh3_64_intdigest(self._placement.me.encode()) / 2**64
+        wait_ms = int(share * self._interval_ms) - self._age_ms()
         if wait_ms > 0:
-            self._timer.set(now.monotonic_ms + min(wait_ms, POLL_MS))
+            self._timer.set(self._step.now_ms + min(wait_ms, POLL_MS))
         else:
-            self.start(now)
+            self.start()
         return []
 
-    def _read_slice(self, start: bytes, placement: Placement, now: Now) -> list[Effect]:
+    def _read_slice(self, start: bytes) -> list[Effect]:
+        placement = self._placement
         batch: Slice[tuple[bytes, bytes]] = Slice()
         is_replicated = placement.view.constants.n > 1 and len(placement.layout_members) > 1
         owners = {owner for partition in placement.read_here for owner in placement.readers[partition]}
@@ -93,33 +94,33 @@ class Scrub(Service):
                 batch.bytes += len(key) + len(value)
         except SalvageBlocked as error:
             self._obstacle = str(error)
-            self._save(now)
-            self._timer.set(now.monotonic_ms + RETRY_MS)
+            self._save()
+            self._timer.set(self._step.now_ms + RETRY_MS)
             return [LogEvent("scrub.blocked", {"reason": self._obstacle}, "error")]
         self._obstacle = ""
-        self._timer.set(now.monotonic_ms + PAUSE_MS + batch.bytes // BYTES_PER_MS)
+        self._timer.set(self._step.now_ms + PAUSE_MS + batch.bytes // BYTES_PER_MS)
         if batch.resume_at is None:
-            self._progress = _Progress(now.wall_ms)
-            self._save(now)
+            self._progress = _Progress(self._step.now.wall_ms)
+            self._save()
             return [LogEvent("scrub.finished", {})]
         self._progress.next_key = batch.resume_at[0]
-        if now.monotonic_ms >= self._save_at_ms:
-            self._save(now)
+        if self._step.now_ms >= self._save_at_ms:
+            self._save()
         return []
 
-    def _age_ms(self, now: Now) -> int:
+    def _age_ms(self) -> int:
         """Return the time since the last scrub. A date in the far future must not postpone the next one."""
-        return abs(now.wall_ms - self._progress.finished_at_ms)
+        return abs(self._step.now.wall_ms - self._progress.finished_at_ms)
 
-    def _is_overdue(self, now: Now) -> bool:
-        return 0 < 2 * self._interval_ms < self._age_ms(now)
+    def _is_overdue(self) -> bool:
+        return 0 < 2 * self._interval_ms < self._age_ms()
 
-    def _remaining(self, placement: Placement) -> int:
+    def _remaining(self) -> int:
         """Return the number of partitions left to read. The metadata counts as part of the last one."""
         key = self._progress.next_key
-        return 0 if key is None else max(1, placement.partitions - int.from_bytes(key[:PREFIX_BYTES]))
+        return 0 if key is None else max(1, self._placement.partitions - int.from_bytes(key[:PREFIX_BYTES]))
 
-    def _save(self, now: Now) -> None:
-        self._save_at_ms = now.monotonic_ms + SAVE_MS
+    def _save(self) -> None:
+        self._save_at_ms = self._step.now_ms + SAVE_MS
         if self._store.disk_space != "none":
             self._store.put(KEY, msgpack.encode(self._progress))

@@ -7,12 +7,11 @@ from msgspec.structs import replace
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.handlers import OnPeerRound
-from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import looks_like_storage_key
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import (
@@ -38,23 +37,23 @@ class Acceptor(Service):
     def handlers(self) -> Handlers:
         return {Prepare: self.on_ballot, Accept: self.on_ballot, Ballots: self.on_ballots}
 
-    def on_ballot(self, sender: NodeId, ballot: Ballot, placement: Placement, now: Now) -> list[Effect]:
+    def on_ballot(self, sender: NodeId, ballot: Ballot) -> list[Effect]:
         """Vote on one key."""
-        effects = self._inspect(sender, (ballot,), placement)
+        effects = self._inspect(sender, (ballot,))
         if effects is None:
             return []
         known_stamp = ballot.known_stamp if type(ballot) is Prepare else 0
-        vote = self._vote(ballot, placement) or RegisterVote(ballot.request, "granted", ballot.term, known_stamp)
+        vote = self._vote(ballot) or RegisterVote(ballot.request, "granted", ballot.term, known_stamp)
         return [*effects, Send(sender, vote, after=self._fsync_for(ballot, vote))]
 
-    def on_ballots(self, sender: NodeId, message: Ballots, placement: Placement, now: Now) -> list[Effect]:
+    def on_ballots(self, sender: NodeId, message: Ballots) -> list[Effect]:
         """Vote on each key of a bundle."""
-        effects = self._inspect(sender, message.group, placement)
+        effects = self._inspect(sender, message.group)
         if effects is None:
             return []
         votes, size = [], 0
         for ballot in message.group:
-            vote = self._vote(ballot, placement)
+            vote = self._vote(ballot)
             if vote is not None and (size := size + len(vote.record)) > BUNDLE_BYTES_MAX:
                 size, vote = size - len(vote.record), replace(vote, record=b"")
             votes.append(vote)
@@ -65,24 +64,24 @@ class Acceptor(Service):
         """Return the fsync that a vote waits for. A matching digest reports every register of the partition."""
         return self._store.syncs.requested if vote and vote.has_same_registers else self._votes.vote_fsync(ballot.key)
 
-    def _inspect(self, sender: NodeId, ballots: tuple[Ballot, ...], placement: Placement) -> list[Effect] | None:
+    def _inspect(self, sender: NodeId, ballots: tuple[Ballot, ...]) -> list[Effect] | None:
         """React to a sender that is ahead in its layout or in tombstone GC. Return None if a key is invalid."""
-        effects = [outdated(sender, placement)] if ballots and ballots[0].layout > placement.layout else []
+        effects = [outdated(sender, self._placement)] if ballots and ballots[0].layout > self._placement.layout else []
         for ballot in ballots:
             key = ballot.key
-            if not looks_like_storage_key(key, placement.partitions):
+            if not looks_like_storage_key(key, self._placement.partitions):
                 self._counters["replica.refused"] += 1
                 return None
             if ballot.round > self._partitions[key[0] << 8 | key[1]].round + 1:
-                effects += self._on_peer_round(sender, key[0] << 8 | key[1], ballot.round, placement)
+                effects += self._on_peer_round(sender, key[0] << 8 | key[1], ballot.round)
         return effects
 
-    def _vote(self, ballot: Ballot, placement: Placement) -> RegisterVote | None:
+    def _vote(self, ballot: Ballot) -> RegisterVote | None:
         """Decide a ballot. Return None if it is granted and there is nothing to report."""
         key = ballot.key
         number = key[0] << 8 | key[1]
         promised = self._votes.promised(number)
-        result = self._check(ballot, number, promised, placement)
+        result = self._check(ballot, number, promised)
         if result == "granted":
             if ballot.term > promised:
                 self._votes.promise(number, ballot.term)
@@ -93,10 +92,10 @@ class Acceptor(Service):
             result = "unavailable"
         return RegisterVote(ballot.request, result, self._votes.promised(number), partition=number)
 
-    def _check(self, message: Ballot, number: int, promised: int, placement: Placement) -> VoteResult:
-        if message.layout != placement.layout:
+    def _check(self, message: Ballot, number: int, promised: int) -> VoteResult:
+        if message.layout != self._placement.layout:
             return "other layout"
-        if not self._votes.can_vote(number, placement) or self._partitions[number].state == "quarantining":
+        if not self._votes.can_vote(number, self._placement) or self._partitions[number].state == "quarantining":
             return "unavailable"
         is_claim = type(message) is Prepare and not message.is_held
         if message.term < promised or (is_claim and message.term == promised):

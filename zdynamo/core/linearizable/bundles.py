@@ -12,10 +12,9 @@ from msgspec.structs import replace
 
 from zdynamo.core.congestion import LARGE_BYTES
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.linearizable.proposals import Bundle, Proposal, VoterSet
 from zdynamo.core.pending import Handler
-from zdynamo.core.ring.placement import Placement
 from zdynamo.hedging import HEDGE_MS
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.levels import PREPARED_TERMS_LEVEL
@@ -72,7 +71,7 @@ class Bundles(Service):
             if not bundle.proposals:
                 self._pending.drop(bundle)
 
-    def flush(self, placement: Placement, now: Now) -> list[Effect]:
+    def flush(self) -> list[Effect]:
         """Send the collected bundles.
 
         Each `Prepare` follows every `Accept` that its digest includes, or digests would rarely match under load.
@@ -83,29 +82,29 @@ class Bundles(Service):
             if not bundle.proposals:
                 continue
             if type(bundle.ballots[0]) is Prepare:
-                self._add_digests(bundle, placement)
-                prepares += self._send(bundle, placement, now.monotonic_ms)
+                self._add_digests(bundle)
+                prepares += self._send(bundle)
             else:
-                accepts += self._send(bundle, placement, now.monotonic_ms)
+                accepts += self._send(bundle)
         self.unsent.clear()
         self._open.clear()
         return accepts + prepares
 
-    def _add_digests(self, bundle: Bundle, placement: Placement) -> None:
+    def _add_digests(self, bundle: Bundle) -> None:
         """Add the current register digest to each `Prepare` whose term is not prepared."""
         for index, proposal in bundle.proposals.items():
-            if not proposal.term.is_prepared and placement.level >= PREPARED_TERMS_LEVEL:
+            if not proposal.term.is_prepared and self._placement.level >= PREPARED_TERMS_LEVEL:
                 digest = self._partitions[proposal.term.partition].register_digest
                 bundle.ballots[index] = replace(bundle.ballots[index], digest=digest)
 
-    def _send(self, bundle: Bundle, placement: Placement, now_ms: int) -> list[Effect]:
+    def _send(self, bundle: Bundle) -> list[Effect]:
         voters, ballots = bundle.voters, bundle.ballots
         peers = voters.peers_up
-        if len(ballots) > 1 and type(ballots[0]) is Prepare and self._trusts_fastest(voters, placement, now_ms):
+        if len(ballots) > 1 and type(ballots[0]) is Prepare and self._trusts_fastest(voters):
             peers, bundle.spares = voters.fastest, tuple([peer for peer in peers if peer not in voters.fastest])
         bundle.waiting = set(peers)
         wait_ms = HEDGE_MS + self._round_trips.longest_ms(peers) if bundle.spares else 2 * self._timeout_ms(bundle)
-        self._track(bundle, now_ms + wait_ms)
+        self._track(bundle, self._step.now_ms + wait_ms)
         if self._store.syncs.unsynced:
             bundle.fsync = max([self._replica.votes.promise_fsync(ballot.key) for ballot in ballots])
         if type(ballots[0]) is not Prepare:  # A record must not be stored under a reaping round that may be lost.
@@ -117,9 +116,9 @@ class Bundles(Service):
             self._counters["linearizable.bundled"] += len(ballots)
         return [Send(peer, bundle.message, bundle.fsync) for peer in peers]
 
-    def _trusts_fastest(self, voters: VoterSet, placement: Placement, now_ms: int) -> bool:
-        is_recent = voters.asks_all_until_ms <= now_ms < voters.fastest_until_ms
-        return is_recent and (self._peer_timeouts.lost | placement.suspects).isdisjoint(voters.fastest)
+    def _trusts_fastest(self, voters: VoterSet) -> bool:
+        is_recent = voters.asks_all_until_ms <= self._step.now_ms < voters.fastest_until_ms
+        return is_recent and (self._peer_timeouts.lost | self._placement.suspects).isdisjoint(voters.fastest)
 
     def _timeout_ms(self, bundle: Bundle) -> int:
         """Return the time in which the awaited voters should respond. A resend would delay a voter of a large value."""
@@ -131,11 +130,12 @@ class Bundles(Service):
         bundle.due_ms = min(retry_at_ms, bundle.deadline_at_ms)
         self._pending.add(bundle, self._handler)
 
-    def on_response(self, voter: NodeId, bundle: Bundle, now: Now) -> bool:
+    def on_response(self, voter: NodeId, bundle: Bundle) -> bool:
         """Stop waiting for a voter, and note how fast it was. Return False if it was not awaited."""
         if not self._pending.stop_waiting(bundle, voter):
             return False
-        voters, now_ms = bundle.voters, now.monotonic_ms
+        voters = bundle.voters
+        now_ms = self._step.now_ms
         if (latency_ms := now_ms - bundle.began_ms) > self._peer_timeouts.quick_ms:
             self._peer_timeouts.answered(voter, latency_ms)
         if len(bundle.ballots) > 1 and now_ms >= voters.fastest_until_ms and not bundle.spares:
@@ -144,24 +144,24 @@ class Bundles(Service):
                 voters.fastest, voters.fastest_until_ms = responded, now_ms + FASTEST_KEPT_MS + 2 * latency_ms
         return True
 
-    def ask_spares(self, bundle: Bundle, now: Now) -> list[Effect]:
+    def ask_spares(self, bundle: Bundle) -> list[Effect]:
         """Send a bundle to the voters that it has omitted, if any of its proposals still needs votes."""
         if not bundle.spares or not bundle.proposals:
             return []
         spares, bundle.spares = bundle.spares, ()
         for peer in spares:
             self._pending.wait_for(bundle, peer)
-        bundle.voters.asks_all_until_ms = now.monotonic_ms + ASK_ALL_MS
-        bundle.retry_at_ms = now.monotonic_ms + 2 * self._timeout_ms(bundle)
+        bundle.voters.asks_all_until_ms = self._step.now_ms + ASK_ALL_MS
+        bundle.retry_at_ms = self._step.now_ms + 2 * self._timeout_ms(bundle)
         self._counters["linearizable.hedges"] += 1
         return [Send(peer, bundle.message, bundle.fsync) for peer in spares]
 
-    def retry(self, bundle: Bundle, now: Now) -> list[Effect]:
+    def retry(self, bundle: Bundle) -> list[Effect]:
         """Ask the spares or resend the message if that is due, and set the bundle's next timeout."""
         effects: list[Effect] = []
-        if now.monotonic_ms >= bundle.retry_at_ms and not (effects := self.ask_spares(bundle, now)):
+        if self._step.now_ms >= bundle.retry_at_ms and not (effects := self.ask_spares(bundle)):
             bundle.resends += 1
-            bundle.retry_at_ms = now.monotonic_ms + (self._timeout_ms(bundle) << bundle.resends)
+            bundle.retry_at_ms = self._step.now_ms + (self._timeout_ms(bundle) << bundle.resends)
             effects = [Send(peer, bundle.message, bundle.fsync) for peer in sorted(bundle.waiting)]
         bundle.deadline_at_ms = _first_deadline_ms(bundle)
         self._pending.reschedule(bundle, min(bundle.retry_at_ms, bundle.deadline_at_ms))

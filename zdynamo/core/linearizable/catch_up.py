@@ -18,7 +18,7 @@ from functools import partial
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
+from zdynamo.core.events import Effect, LogEvent, Send, ToRouter
 from zdynamo.core.linearizable.stale_registers import StaleRegisters
 from zdynamo.core.records.terms import term_after_loss
 from zdynamo.core.replica.damage import KeyRanges, intersect
@@ -66,50 +66,50 @@ class Copier(Job):
         while self._catch_up.queue:
             copy = self._catch_up.queue.popleft()
             await self._copy(copy)
-            self.effects += self._catch_up.on_copy_ended(copy, self.placement, self.now)
+            self.effects += self._catch_up.on_copy_ended(copy)
 
     async def _copy(self, copy: Copy) -> None:
         """Copy pages, from one source at a time, until enough sources have sent everything or too few are left."""
         number = copy.partition
         failed: set[NodeId] = set()
-        while self._votes.is_admitted(self.placement) and not self._votes.is_complete(number):
+        while self._votes.is_admitted(self._placement) and not self._votes.is_complete(number):
             self._restart_after_jump(copy)
-            if number in self._catch_up.forced and not self._catch_up.stale_registers.release(number, self.now):
+            if number in self._catch_up.forced and not self._catch_up.stale_registers.release(number):
                 return
-            owners, needed = self._sources(copy, self.placement)
+            owners, needed = self._sources(copy)
             sources = [peer for peer in owners if peer not in copy.finished | failed and self._has_handshake(peer)]
             is_writable = self._partitions[number].state != "quarantining" and self._store.disk_space == "enough"
             if len(copy.finished) >= needed:  # A sole survivor needs no source.
                 self._complete(number)
             elif not is_writable or len(sources) + len(copy.finished) < needed:
                 return
-            elif pause_ms := self._throttle.transfers.pause_ms(self.now.monotonic_ms):
+            elif pause_ms := self._throttle.transfers.pause_ms(self._step.now_ms):
                 await self.sleep(pause_ms)
             else:
                 source = max(self._round_trips.nearest_first(sources), key=copy.after.__contains__)
                 page = await self._fetch_page(source, number, after=copy.after.get(source, b""))
-                if self._restart_after_jump(copy) or not self._votes.is_admitted(self.placement):
+                if self._restart_after_jump(copy) or not self._votes.is_admitted(self._placement):
                     continue
-                if page is None or not self._merge(source, page, copy, self.placement):
+                if page is None or not self._merge(source, page, copy):
                     failed.add(source)
                 elif page.is_last:
                     copy.finished.add(source)
 
     async def _fetch_page(self, source: NodeId, number: int, after: bytes) -> RegisterPage | None:
         """Return the source's next page, or None if it does not respond or is not a voter."""
-        page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes // 2, self.now.monotonic_ms)
+        page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes // 2, self._step.now_ms)
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, after)
         ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
         del stored  # The scan must not stay open during the wait.
         is_forced = number in self._catch_up.forced
         gaps = self._register_gaps(number)
-        request = FetchRegisters(UNNUMBERED, self.placement.layout, number, after, is_forced, ranges, page_bytes, gaps)
+        request = FetchRegisters(UNNUMBERED, self._placement.layout, number, after, is_forced, ranges, page_bytes, gaps)
         pages = self.send([source], request, RegisterPage)
         await self.wait_for_responses()
         page = pages.get(source)
         if page is None or not page.is_voter:
             return None
-        self.effects += self._on_peer_round(source, number, page.round, self.placement)
+        self.effects += self._on_peer_round(source, number, page.round)
         return page
 
     def _register_gaps(self, number: int) -> KeyRanges:
@@ -117,8 +117,9 @@ class Copier(Job):
         buckets = sorted(self._buckets.register_buckets)
         return intersect(self._votes.gaps(number), (bucket_range(number, bucket) for bucket in buckets))
 
-    def _sources(self, copy: Copy, placement: Placement) -> tuple[tuple[NodeId, ...], int]:
+    def _sources(self, copy: Copy) -> tuple[tuple[NodeId, ...], int]:
         """Return the live nodes to copy a partition from, and the number of complete copies needed."""
+        placement = self._placement
         number = copy.partition
         if self._votes.gaps(number) and not self._register_gaps(number):
             return (), 0
@@ -134,7 +135,7 @@ class Copier(Job):
             wall_ms = self._clock.wall_ms
             term = max(self._catch_up.forced[number], term_after_loss(self._votes.promised(number), wall_ms, wall_ms))
             self._votes.promise(number, min(TERM_MAX, term))
-        self._votes.complete(number, self.placement)
+        self._votes.complete(number, self._placement)
 
     def _restart_after_jump(self, copy: Copy) -> bool:
         """Discard the progress, and return True, if the records copied so far may have been quarantined."""
@@ -143,10 +144,10 @@ class Copier(Job):
             copy.after, copy.finished = {}, set()
         return jumps != copy.round_jumps
 
-    def _merge(self, source: NodeId, page: RegisterPage, copy: Copy, placement: Placement) -> bool:
+    def _merge(self, source: NodeId, page: RegisterPage, copy: Copy) -> bool:
         """Stage a page. Return False if a record could not be stored."""
         number = copy.partition
-        has_copy = page.records or source in placement.writers[number]
+        has_copy = page.records or source in self._placement.writers[number]
         if self._store.disk_space == "none" or (has_copy and self._partitions[number].is_stale_round(page.round)):
             return False
         self._partitions[number].begin_round(page.round)
@@ -154,7 +155,8 @@ class Copier(Job):
         self._votes.raise_horizon(number, page.horizon_ms)
         for key, record in page.records:
             self._throttle.transfers.spend(RECORD_BYTES + len(key) + len(record))
-            if not (is_in_partition(number, key) and is_storage_key(key, placement.partitions, placement.grouped)):
+            is_valid = is_storage_key(key, self._placement.partitions, self._placement.grouped)
+            if not (is_in_partition(number, key) and is_valid):
                 return False
             if type(self._replica.merge(0, key, record, page.round)) is ReplicaRefused:
                 return False
@@ -188,7 +190,7 @@ class CatchUp(Service):
     def handlers(self) -> Handlers:
         return {FetchRegisters: self.on_fetch, RegisterPage: self._pending.on_response}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         """Start over under a new layout. Any other view may have made more sources available."""
         effects: list[Effect] = []
         if before is None or before.layout != placement.layout:
@@ -198,67 +200,68 @@ class CatchUp(Service):
             self.forced.clear()
             self._blocked.clear()
             self._remaining = len(self.queue)
-            self._countdown.update(self._remaining, now.monotonic_ms)
+            self._countdown.update(self._remaining, self._step.now_ms)
             if self.queue and self._votes.is_admitted(placement):
                 effects.append(LogEvent("linearizable.catching_up", {"count": self._remaining}))
         if self.queue or self._blocked:
             self.retry_ms = RETRY_MS_MIN
-            self._timer.by(now.monotonic_ms)
+            self._timer.by(self._step.now_ms)
         return effects
 
-    def force(self, partitions: list[int], term: int, now: Now) -> int:
+    def force(self, partitions: list[int], term: int) -> int:
         """Complete partitions from all remaining members, even non-voters. Return how many were not forced before."""
         started = len(set(partitions).difference(self.forced))
         self.forced |= dict.fromkeys(partitions, term)
         if started:
             self.retry_ms = RETRY_MS_MIN
-            self._timer.by(now.monotonic_ms)
+            self._timer.by(self._step.now_ms)
         return started
 
-    def _on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+    def _on_timer(self) -> list[Effect]:
         """Request readmission. Once it is granted, queue the blocked partitions again, and start the copiers."""
-        if not self._votes.is_admitted(placement):
-            if not self._votes.incomplete(placement):
+        if not self._votes.is_admitted(self._placement):
+            if not self._votes.incomplete(self._placement):
                 return []
-            self._timer.set(now.monotonic_ms + READMIT_MS)
-            return [ToRouter(placement.view.cluster, placement.me, Readmit(self._votes.voter_id))]
+            self._timer.set(self._step.now_ms + READMIT_MS)
+            return [ToRouter(self._placement.view.cluster, self._placement.me, Readmit(self._votes.voter_id))]
         self.queue += self._blocked
         self._blocked.clear()
-        return self._start_copiers(placement, now)
+        return self._start_copiers()
 
-    def _start_copiers(self, placement: Placement, now: Now) -> list[Effect]:
+    def _start_copiers(self) -> list[Effect]:
         """Fill the window of concurrent copies, which grows once distances have been measured."""
-        window = max(COPIES_MIN, self._round_trips.window(placement.members))
+        window = max(COPIES_MIN, self._round_trips.window(self._placement.members))
         while len(self._copiers) < min(window, self._remaining):
             self._copiers.append(self._create_copier())
-        return [effect for copier in self._copiers[:window] for effect in copier.start(placement, now)]
+        return [effect for copier in self._copiers[:window] for effect in copier.start()]
 
-    def on_copy_ended(self, copy: Copy, placement: Placement, now: Now) -> list[Effect]:
+    def on_copy_ended(self, copy: Copy) -> list[Effect]:
         """Count a complete partition, or schedule the retry of a blocked one."""
         if self._votes.is_complete(copy.partition):
             self._remaining -= 1
-            self._countdown.update(self._remaining, now.monotonic_ms)
-            return self._start_copiers(placement, now) if self._remaining else [LogEvent("linearizable.caught_up", {})]
+            self._countdown.update(self._remaining, self._step.now_ms)
+            return self._start_copiers() if self._remaining else [LogEvent("linearizable.caught_up", {})]
         if not self._blocked:
-            self._timer.by(now.monotonic_ms + self.retry_ms)
+            self._timer.by(self._step.now_ms + self.retry_ms)
             self.retry_ms = min(RETRY_MS_MAX, 2 * self.retry_ms)
         self._blocked.append(copy)
         return []
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return the partitions that remain to be copied, and the remaining time."""
         remaining = self._remaining
-        return {"linearizable.copying": remaining} | self._countdown.statistics(now.monotonic_ms) if remaining else {}
+        return {"linearizable.copying": remaining} | self._countdown.statistics(self._step.now_ms) if remaining else {}
 
-    def on_fetch(self, sender: NodeId, message: FetchRegisters, placement: Placement, now: Now) -> list[Effect]:
+    def on_fetch(self, sender: NodeId, message: FetchRegisters) -> list[Effect]:
         """Respond with a page, which is empty and marked as such if this node is not a voting owner."""
+        placement = self._placement
         number = message.partition
         is_source = number in placement.read_here and self._votes.can_vote(number, placement)
         if message.gaps and number in placement.read_here and (gaps := self._votes.gaps(number)):
             is_current = self._votes.is_admitted(placement) and placement.view.is_verified
             is_source = is_current and not intersect(gaps, message.gaps)
         if message.is_forced and 0 <= number < placement.partitions and message.layout == placement.layout:
-            is_source = self.stale_registers.release(number, now)
+            is_source = self.stale_registers.release(number)
         if message.layout != placement.layout or not is_source:
             return [Send(sender, RegisterPage(message.request))]
         stored = scan_buckets(self._store, number, self._buckets.register_buckets, message.after)

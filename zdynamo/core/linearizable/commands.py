@@ -15,11 +15,10 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect
 from zdynamo.core.pending import Origin
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.register import TIME_BYTES, Register, issued_ms_of
-from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import (
     ANY_VERSION,
@@ -79,7 +78,7 @@ class Command(Struct):
     may_be_applied: bool = False  # The command has entered an `Accept`, on this node or on another.
     response: DataAnswer | None = None  # Valid once the current proposal commits.
     # Passes the command to another owner, which then responds. Returns [] if that is not possible.
-    relay: "Callable[[Command, Placement, Now], list[Effect]] | None" = None
+    relay: "Callable[[Command], list[Effect]] | None" = None
 
 
 def read(register: Register, key: bytes, request: bytes) -> Found | Absent:

@@ -9,9 +9,8 @@ A slow disk delays pongs. A delay that this node's own disk would also cause doe
 
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.forwarding import ROUND_TRIPS, Coordinate, Forwarding, Forwards
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect
 from zdynamo.core.ring.majorities import majority_of
-from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.cluster import NodeId
 
 PATIENCE_MS_MIN = 1_000  # Otherwise requests near their deadlines would keep taking the term from a working proposer.
@@ -34,39 +33,39 @@ class ProposerForwards(Forwards):
         self._watched: list[ProposerForwarding] = []  # The requests that may have another candidate, oldest first.
         self._timer = context.timers.add(self._recheck)
 
-    def begin(self, operation: Forwarding, candidates: list[NodeId], placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, operation: Forwarding, candidates: list[NodeId]) -> list[Effect]:
         assert isinstance(operation, ProposerForwarding)
         self._watched.append(operation)
-        self._timer.by(now.monotonic_ms + RECHECK_MS_MIN)
-        return super().begin(operation, candidates, placement, now) + self.ping(operation.owners, placement, now)
+        self._timer.by(self._step.now_ms + RECHECK_MS_MIN)
+        return super().begin(operation, candidates) + self.ping(operation.owners)
 
-    def available_peers(self, owners: tuple[NodeId, ...], placement: Placement) -> list[NodeId]:
+    def available_peers(self, owners: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the other owners that are connected and not suspected, in order."""
-        excluded = self._peer_timeouts.lost | placement.suspects | {placement.me}
-        return [owner for owner in owners if owner not in excluded and not placement.is_down(owner)]
+        excluded = self._peer_timeouts.lost | self._placement.suspects | {self._placement.me}
+        return [owner for owner in owners if owner not in excluded and not self._placement.is_down(owner)]
 
-    def prompt_peers(self, owners: tuple[NodeId, ...], placement: Placement, now: Now) -> list[NodeId]:
+    def prompt_peers(self, owners: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the available peers that do not lag behind a majority of the owners, in order."""
-        peers = self.available_peers(owners, placement)
-        needed = majority_of(owners) - (placement.me in owners)
-        lagging = self._round_trips.lagging(peers, needed, now.monotonic_ms, allowed_ms=self._store.syncs.pong_delay_ms)
+        peers = self.available_peers(owners)
+        needed = majority_of(owners) - (self._placement.me in owners)
+        lagging = self._round_trips.lagging(peers, needed, allowed_ms=self._store.syncs.pong_delay_ms)
         return [peer for peer in peers if peer not in lagging]
 
-    def ping(self, owners: tuple[NodeId, ...], placement: Placement, now: Now) -> list[Effect]:
+    def ping(self, owners: tuple[NodeId, ...]) -> list[Effect]:
         """Refresh the measurements that `prompt_peers` compares."""
-        return self._round_trips.probe(self.available_peers(owners, placement), now.monotonic_ms)
+        return self._round_trips.probe(self.available_peers(owners))
 
-    def _recheck(self, placement: Placement, now: Now) -> list[Effect]:
+    def _recheck(self) -> list[Effect]:
         """Move on the requests whose candidates all lag. This needs a timer, because a paused owner sends no pong."""
         watched = self._watched = [each for each in self._watched if each.candidates and not each.answered]
         if not watched:
             return []
-        self._timer.by(now.monotonic_ms + max(RECHECK_MS_MIN, (now.monotonic_ms - watched[-1].arrived_at_ms) // 4))
+        self._timer.by(self._step.now_ms + max(RECHECK_MS_MIN, (self._step.now_ms - watched[-1].arrived_at_ms) // 4))
         replica_sets = dict.fromkeys(each.owners for each in watched)
-        prompt = {owners: self.prompt_peers(owners, placement, now) for owners in replica_sets}
-        effects = [ping for owners in replica_sets for ping in self.ping(owners, placement, now)]
+        prompt = {owners: self.prompt_peers(owners) for owners in replica_sets}
+        effects = [ping for owners in replica_sets for ping in self.ping(owners)]
         for operation in [each for each in watched if each.waiting.isdisjoint(prompt[each.owners])]:
-            effects += self.on_timeout(operation, placement, now)
+            effects += self.on_timeout(operation)
         return effects
 
     def _patience_ms(self, operation: Forwarding, remaining_ms: int) -> int:

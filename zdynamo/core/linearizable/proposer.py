@@ -32,7 +32,7 @@ trusted therefore refuses the keys that have, or would get, an expiry time.
 from zdynamo.core.component import Handlers
 from zdynamo.core.congestion import RETRY_READ_MS, SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Randomness
+from zdynamo.core.events import Effect, Randomness
 from zdynamo.core.linearizable.bundles import Bundles
 from zdynamo.core.linearizable.commands import Command, Executor, read
 from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Bundle, Nodes, Proposal, ReplicaSets, Term, VoterSet
@@ -81,16 +81,16 @@ class Proposer(Service):
     def handlers(self) -> Handlers:
         return {RegisterVote: self._on_votes, BallotVotes: self._on_votes}
 
-    def can_propose(self, partition: int, placement: Placement) -> bool:
+    def can_propose(self, partition: int) -> bool:
         """Return True if this node is a voting owner with a working disk. Incoming owners vote but do not propose."""
-        is_voter = partition in placement.read_here and self._votes.can_vote(partition, placement)
+        is_voter = partition in self._placement.read_here and self._votes.can_vote(partition, self._placement)
         return is_voter and self._partitions[partition].state != "quarantining" and not self._store.syncs.is_hung
 
-    def submit(self, command: Command, placement: Placement, now: Now) -> list[Effect]:
+    def submit(self, command: Command) -> list[Effect]:
         """Queue a command. It receives exactly one response, by its deadline."""
         term = self._terms.get(command.partition)
         if term is None:
-            voters = self._voters_of(command.partition, placement)
+            voters = self._voters_of(command.partition)
             term = self._terms[command.partition] = Term(command.partition, voters)
         self._pending.unanswered += not command.is_rewrite  # Rewrites have their own limit.
         if command.mutate:
@@ -98,19 +98,20 @@ class Proposer(Service):
         proposal = term.proposals.get(command.key)
         if proposal is None:
             proposal = term.proposals[command.key] = Proposal(term, command)
-            return self._start(proposal, placement, now)
+            return self._start(proposal)
         proposal.queue.append(command)
         if (bundle := proposal.bundle) and bundle.number and command.deadline_at_ms < bundle.due_ms:
             self._pending.reschedule(bundle, command.deadline_at_ms)
         return []
 
-    def is_preferred(self, partition: int, placement: Placement) -> bool:
+    def is_preferred(self, partition: int) -> bool:
         """Return True if this node can reach a quorum, and either holds the term or is the first live owner."""
-        if not self.can_propose(partition, placement) or not self._voters_of(partition, placement).has_quorum:
+        if not self.can_propose(partition) or not self._voters_of(partition).has_quorum:
             return False
         if self._held_term(partition):
             return True
-        return placement.me == next(owner for owner in placement.readers[partition] if not placement.is_down(owner))
+        live_owners = (owner for owner in self._placement.readers[partition] if not self._placement.is_down(owner))
+        return next(live_owners) == self._placement.me
 
     def idle_term(self, key: bytes, partition: int) -> int:
         """Return the term that this node holds, or 0 if it holds none or the key has a command in progress."""
@@ -131,30 +132,30 @@ class Proposer(Service):
         proposal = term.proposals.get(key) if term else None
         return proposal is not None and any(command.is_rewrite for command in proposal.batch + proposal.queue)
 
-    def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def rewrite(self, key: bytes, timeout_ms: int) -> list[Effect]:
         """Store a register on all voters under a new stamp, deleting an expired value, so that it can be reaped."""
-        if placement.is_misplaced(key):  # Relocation removes the register.
+        if self._placement.is_misplaced(key):  # Relocation removes the register.
             return []
         if not self.rewrites_available:  # A later sweep finds the register again.
             self._counters["repairs.skipped"] += 1
             return []
         self._rewrites += 1
         deadline_ms = max(REWRITE_DEADLINE_MS, 2 * timeout_ms)  # A claim, and then a vote.
-        partition, deadline_at_ms = partition_of_storage_key(key), now.monotonic_ms + deadline_ms
-        command = Command(self._on_rewritten, b"", key, partition, deadline_at_ms, is_rewrite=True)
-        return self.submit(command, placement, now)
+        deadline_at_ms = self._step.now_ms + deadline_ms
+        command = Command(self._on_rewritten, b"", key, partition_of_storage_key(key), deadline_at_ms, is_rewrite=True)
+        return self.submit(command)
 
     def _on_rewritten(self, response: DataAnswer) -> list[Effect]:
         self._rewrites -= 1
         return []
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         """Give up all terms on a new layout, because votes count only under one layout number."""
         effects: list[Effect] = []
         self._executor.has_revisions = placement.level >= REVISIONS_LEVEL
         self._voter_sets = {}
         for term in self._terms.values():
-            term.voters = self._voters_of(term.partition, placement)
+            term.voters = self._voters_of(term.partition)
         if before is None or before.layout == placement.layout:
             return effects
         for term in self._terms.values():  # End all terms first: a failed command may submit others.
@@ -163,18 +164,18 @@ class Proposer(Service):
             for proposal in term.proposals.values():
                 proposal.is_misplaced = placement.is_misplaced(proposal.key)
         for term in list(self._terms.values()):
-            effects += self._resume(term, placement, now)
+            effects += self._resume(term)
         return effects
 
-    def _voters_of(self, partition: int, placement: Placement) -> VoterSet:
-        replica_sets = tuple(tuple(sorted(owners)) for owners in placement.ring.voting_sets(partition))
+    def _voters_of(self, partition: int) -> VoterSet:
+        replica_sets = tuple(tuple(sorted(owners)) for owners in self._placement.ring.voting_sets(partition))
         if replica_sets not in self._voter_sets:
-            self._voter_sets[replica_sets] = VoterSet(replica_sets, placement)
+            self._voter_sets[replica_sets] = VoterSet(replica_sets, self._placement)
         return self._voter_sets[replica_sets]
 
     # Step 1: start a proposal, with a claim if this node has no term.
 
-    def _start(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def _start(self, proposal: Proposal) -> list[Effect]:
         """Start the next proposal of a key that has none in progress, or forget the key if no command is queued."""
         term, partition = proposal.term, proposal.term.partition
         if proposal.bundle:
@@ -184,43 +185,43 @@ class Proposer(Service):
             return []
         is_outbid = term.number < term.highest_seen or term.number < self._votes.promised(partition)
         if term.number and (is_outbid or term.sequence > SEQUENCE_MAX):
-            return self._give_up(term, placement, now)
-        if term.losses and not term.number and (relayed := self._relay(proposal, placement, now)):
-            return relayed + self._start(proposal, placement, now)
+            return self._give_up(term)
+        if term.losses and not term.number and (relayed := self._relay(proposal)):
+            return relayed + self._start(proposal)
         proposal.votes = proposal.holders = term.voters.me
-        if not term.is_held and (term.number or now.monotonic_ms < term.retry_at_ms):
+        if not term.is_held and (term.number or self._step.now_ms < term.retry_at_ms):
             proposal.phase = "waiting"
             self.bundles.wait(proposal, NEVER if term.number else term.retry_at_ms)
             return []
         proposal.batch, proposal.queue = proposal.queue[:BATCH_COMMANDS_MAX], proposal.queue[BATCH_COMMANDS_MAX:]
-        proposal.started_ms = now.monotonic_ms
-        if not self.can_propose(partition, placement):
-            return self._fail(proposal, placement, now, NOT_VOTING)
+        proposal.started_ms = self._step.now_ms
+        if not self.can_propose(partition):
+            return self._fail(proposal, NOT_VOTING)
         if proposal.is_misplaced or not self._buckets.accepts_proposals(proposal.key):  # Voters may have purged it.
-            return self._fail(proposal, placement, now, DROPPED)
+            return self._fail(proposal, DROPPED)
         if not term.voters.has_quorum:
-            return self._fail(proposal, placement, now)
+            return self._fail(proposal)
         encoded = proposal.encoded = self._replica.fetch(proposal.key)
         proposal.register = decode_register(encoded)
         if not self._clock.is_trusted and _needs_clock(proposal):
-            return self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
+            return self._fail(proposal, UNTRUSTED_CLOCK)
         proposal.horizon_ms = self._votes.horizon_ms(partition)
         proposal.reaping_round = self._partitions[partition].round
         proposal.has_writes = _has_writes(proposal.batch)
         if term.is_held and proposal.has_writes and (term.is_prepared or proposal.register.term == term.number):
-            return self._accept(proposal, placement, now)
+            return self._accept(proposal)
         if not term.number:
             if self._store.disk_space == "none":
-                return self._fail(proposal, placement, now, NO_SPACE)
+                return self._fail(proposal, NO_SPACE)
             self._claim(term)
-        return self._prepare(proposal, len(encoded), placement, now, may_share=term.is_held)
+        return self._prepare(proposal, len(encoded), may_share=term.is_held)
 
-    def _relay(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def _relay(self, proposal: Proposal) -> list[Effect]:
         """Pass the queued commands to another owner where possible, instead of claiming a lost term again."""
         effects: list[Effect] = []
         kept = []
         for command in proposal.queue:
-            if command.relay and (relayed := command.relay(command, placement, now)):
+            if command.relay and (relayed := command.relay(command)):
                 self._release(command)
                 effects += relayed
             else:
@@ -235,60 +236,47 @@ class Proposer(Service):
         self._votes.promise(term.partition, term.number)
         self._counters["linearizable.claims"] += 1
 
-    def _prepare(
-        self, proposal: Proposal, size: int, placement: Placement, now: Now, *, may_share: bool
-    ) -> list[Effect]:
+    def _prepare(self, proposal: Proposal, size: int, *, may_share: bool) -> list[Effect]:
         """Ask the voters for their registers. A claim travels alone, because a bundled ballot may need repeating."""
-        term, proposal.phase, stamp = proposal.term, "preparing", proposal.register.stamp
-        ballot = Prepare(0, placement.layout, proposal.reaping_round, proposal.key, term.number, term.is_held, stamp)
-        return self._broadcast(proposal, ballot, size, placement, now, may_share=may_share)
+        proposal.phase = "preparing"
+        term = proposal.term
+        header = 0, self._placement.layout, proposal.reaping_round
+        ballot = Prepare(*header, proposal.key, term.number, term.is_held, proposal.register.stamp)
+        return self._broadcast(proposal, ballot, size, may_share=may_share)
 
-    def _broadcast(
-        self, proposal: Proposal, ballot: Ballot, size: int, placement: Placement, now: Now, *, may_share: bool
-    ) -> list[Effect]:
+    def _broadcast(self, proposal: Proposal, ballot: Ballot, size: int, *, may_share: bool) -> list[Effect]:
         """Start the vote on a ballot whose record has `size` bytes."""
         if proposal.bundle:
             self.bundles.remove(proposal)
         proposal.has_other_layout = False
         if not proposal.term.voters.needs_peers:
-            return self._advance(proposal, placement, now)
-        self.bundles.add(proposal, ballot, size, may_share=may_share and placement.level >= BUNDLES_LEVEL)
+            return self._advance(proposal)
+        self.bundles.add(proposal, ballot, size, may_share=may_share and self._placement.level >= BUNDLES_LEVEL)
         return []
 
     # Step 2: count the votes.
 
-    def _on_votes(
-        self, voter: NodeId, message: RegisterVote | BallotVotes, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def _on_votes(self, voter: NodeId, message: RegisterVote | BallotVotes) -> list[Effect]:
         """Note a higher promise even if the proposal has ended, or the slowest voter could refuse every `Accept`."""
         for vote in filter(None, votes_in(message)):
             if vote.result == "outbid" and (term := self._terms.get(vote.partition)):
                 term.highest_seen = max(term.highest_seen, vote.promised)
-        return self._pending.on_response(voter, message, placement, now)
+        return self._pending.on_response(voter, message)
 
-    def on_response(
-        self, voter: NodeId, message: RegisterVote | BallotVotes, bundle: Bundle, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, voter: NodeId, message: RegisterVote | BallotVotes, bundle: Bundle) -> list[Effect]:
         votes = votes_in(message)
-        if len(votes) != len(bundle.ballots) or not self.bundles.on_response(voter, bundle, now):
+        if len(votes) != len(bundle.ballots) or not self.bundles.on_response(voter, bundle):
             return []
         effects: list[Effect] = []
-        voted, latency_ms = frozenset((voter,)), now.monotonic_ms - bundle.began_ms
+        voted = frozenset((voter,))
+        latency_ms = self._step.now_ms - bundle.began_ms
         for index, proposal in list(bundle.proposals.items()):
             if proposal.bundle is bundle:  # An earlier vote may have ended its term.
                 proposal.term.latency_ms = latency_ms
-                effects += self._count(proposal, bundle.ballots[index], voted, votes[index], placement, now)
-        return effects if bundle.waiting else effects + self.bundles.ask_spares(bundle, now)
+                effects += self._count(proposal, bundle.ballots[index], voted, votes[index])
+        return effects if bundle.waiting else effects + self.bundles.ask_spares(bundle)
 
-    def _count(
-        self,
-        proposal: Proposal,
-        ballot: Ballot,
-        voter: Nodes,
-        vote: RegisterVote | None,
-        placement: Placement,
-        now: Now,
-    ) -> list[Effect]:
+    def _count(self, proposal: Proposal, ballot: Ballot, voter: Nodes, vote: RegisterVote | None) -> list[Effect]:
         """Count one vote, which is None if the voter has granted the ballot and has nothing to report."""
         if vote is None:
             proposal.votes |= voter
@@ -296,50 +284,46 @@ class Proposer(Service):
                 proposal.holders |= voter
         elif vote.result == "outbid":
             self._counters["linearizable.outbid"] += 1
-            return self._back_off(proposal.term, placement, now)
+            return self._back_off(proposal.term)
         elif vote.result != "granted":
             proposal.has_other_layout |= vote.result == "other layout"
         elif vote.stamp > proposal.register.stamp and not vote.record and proposal.term.is_held:  # It did not fit.
-            return self._prepare(proposal, 0, placement, now, may_share=False)
+            return self._prepare(proposal, 0, may_share=False)
         elif proposal.phase == "accepting" or _merge_report(proposal, voter, vote):
             proposal.votes |= voter
             if vote.has_same_registers:
                 proposal.term.add_matching(voter, vote.horizon_ms)
-        return self._advance(proposal, placement, now)
+        return self._advance(proposal)
 
-    def _advance(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def _advance(self, proposal: Proposal) -> list[Effect]:
         term, bundle = proposal.term, proposal.bundle
         if not term.voters.is_quorum(proposal.votes):
             if bundle and term.voters.is_quorum(proposal.votes.union(bundle.waiting, bundle.spares)):
                 return []
-            return (
-                self._back_off(term, placement, now)
-                if proposal.has_other_layout
-                else self._fail(proposal, placement, now)
-            )
-        if not self.can_propose(term.partition, placement):  # This node's own vote may have been lost.
-            return self._fail(proposal, placement, now, NOT_VOTING)
+            return self._back_off(term) if proposal.has_other_layout else self._fail(proposal)
+        if not self.can_propose(term.partition):  # This node's own vote may have been lost.
+            return self._fail(proposal, NOT_VOTING)
         if proposal.phase == "accepting":
-            return self._commit(proposal, placement, now)
+            return self._commit(proposal)
         is_new_term, term.is_held = not term.is_held, True
         register = proposal.register
         is_committed = not register.stamp or (register.term == term.number and term.voters.is_quorum(proposal.holders))
         if not self._clock.is_trusted and _needs_clock(proposal):  # A voter may have reported an expiry time.
-            effects = self._fail(proposal, placement, now, UNTRUSTED_CLOCK)
+            effects = self._fail(proposal, UNTRUSTED_CLOCK)
         elif is_committed and not proposal.has_writes and not register.has_expired(self._clock.wall_ms):
             for command in proposal.batch:
                 command.response = read(register, proposal.key, command.request)
-            effects = self._commit(proposal, placement, now)
+            effects = self._commit(proposal)
         else:
-            effects = self._accept(proposal, placement, now)
-        return effects + self._resume(term, placement, now) if is_new_term else effects
+            effects = self._accept(proposal)
+        return effects + self._resume(term) if is_new_term else effects
 
     # Step 3: apply the commands, and replicate the result.
 
-    def _accept(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def _accept(self, proposal: Proposal) -> list[Effect]:
         term, register = proposal.term, proposal.register
         if self._votes.promised(term.partition) > term.number:
-            return self._back_off(term, placement, now)
+            return self._back_off(term)
         if not register.stamp:  # The key may have been reaped together with its receipts.
             register.horizon_ms = max(proposal.horizon_ms, term.horizon_ms)
         key, old_version, old_expires_ms = proposal.key, register.version, register.expires_ms
@@ -348,24 +332,24 @@ class Proposer(Service):
         encoded, succession = encode_register(register), None
         if register.version not in (0, old_version) and (old_version or not proposal.encoded):
             succession = succession_of(key, proposal.encoded, encoded, 0, old_expires_ms, register.expires_ms)
-        ballot = Accept(0, placement.layout, proposal.reaping_round, key, term.number, encoded, succession)
+        ballot = Accept(0, self._placement.layout, proposal.reaping_round, key, term.number, encoded, succession)
         refusal = self._replica.accept(ballot)
         if refusal == "disk":
-            return self._fail(proposal, placement, now, NO_SPACE)
+            return self._fail(proposal, NO_SPACE)
         if refusal:  # Tombstone GC has outdated the reports.
             proposal.queue, proposal.batch = proposal.batch + proposal.queue, []
-            return self._start(proposal, placement, now)
+            return self._start(proposal)
         self._counters["linearizable.proposals"] += 1
         proposal.phase, proposal.votes = "accepting", term.voters.me
-        return self._broadcast(proposal, ballot, len(encoded), placement, now, may_share=True)
+        return self._broadcast(proposal, ballot, len(encoded), may_share=True)
 
-    def _commit(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def _commit(self, proposal: Proposal) -> list[Effect]:
         batch, proposal.batch, proposal.term.losses = proposal.batch, [], 0
         if proposal.queue:
             batch += _take_repeats(proposal, batch)
         after = self._votes.vote_fsync(proposal.key)  # Before the next proposal replaces the register.
-        self._throttle.answered(now.monotonic_ms - proposal.started_ms, now.monotonic_ms, len(batch))
-        effects = self._start(proposal, placement, now)
+        self._throttle.answered(self._step.now_ms - proposal.started_ms, self._step.now_ms, len(batch))
+        effects = self._start(proposal)
         for command in batch:
             response = command.response
             assert response is not None
@@ -390,56 +374,54 @@ class Proposer(Service):
 
     # Failures. The register of a failed proposal stays, so a later proposal may still commit its commands.
 
-    def on_failure(
-        self, voter: NodeId, bundle: Bundle, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
+    def on_failure(self, voter: NodeId, bundle: Bundle, *, unavailable: bool = False) -> list[Effect]:
         if not bundle.proposals or not self._pending.stop_waiting(bundle, voter):
             return []
-        effects = self.bundles.ask_spares(bundle, now)
+        effects = self.bundles.ask_spares(bundle)
         for proposal in list(bundle.proposals.values()):
             if proposal.bundle is bundle:
-                effects += self._advance(proposal, placement, now)
+                effects += self._advance(proposal)
         return effects
 
-    def on_timeout(self, bundle: Bundle, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, bundle: Bundle) -> list[Effect]:
         """Fail the commands that have reached their deadlines, and resend the message or end the backoff."""
         effects: list[Effect] = []
         for proposal in list(bundle.proposals.values()):
             if proposal.bundle is bundle:
-                effects += self._expire(proposal, placement, now)
-        return effects + self.bundles.retry(bundle, now) if bundle.proposals else effects
+                effects += self._expire(proposal)
+        return effects + self.bundles.retry(bundle) if bundle.proposals else effects
 
-    def _expire(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
-        now_ms = now.monotonic_ms
+    def _expire(self, proposal: Proposal) -> list[Effect]:
+        now_ms = self._step.now_ms
         late = [command for command in proposal.batch + proposal.queue if command.deadline_at_ms <= now_ms]
         proposal.batch = [command for command in proposal.batch if command.deadline_at_ms > now_ms]
         proposal.queue = [command for command in proposal.queue if command.deadline_at_ms > now_ms]
-        failures = [(command, self._failure(command, proposal, placement)) for command in late]
+        failures = [(command, self._failure(command, proposal)) for command in late]
         effects: list[Effect] = []
         if proposal.phase == "waiting":
-            effects = self._start(proposal, placement, now)
+            effects = self._start(proposal)
         elif not proposal.batch:
-            effects = self._abandon(proposal, placement, now)
+            effects = self._abandon(proposal)
         for command, failure in failures:
             effects += self._respond(command, failure)
         return effects
 
-    def _fail(self, proposal: Proposal, placement: Placement, now: Now, refusal: str = "") -> list[Effect]:
+    def _fail(self, proposal: Proposal, refusal: str = "") -> list[Effect]:
         """Fail the commands of a key, so that their clients try another owner."""
         commands = proposal.batch + proposal.queue
-        failures = [(command, self._failure(command, proposal, placement, refusal)) for command in commands]
+        failures = [(command, self._failure(command, proposal, refusal)) for command in commands]
         proposal.batch, proposal.queue = [], []
-        effects = self._abandon(proposal, placement, now)
+        effects = self._abandon(proposal)
         for command, failure in failures:
             effects += self._respond(command, failure)
         return effects
 
-    def _abandon(self, proposal: Proposal, placement: Placement, now: Now) -> list[Effect]:
+    def _abandon(self, proposal: Proposal) -> list[Effect]:
         """End a proposal whose batch is empty, together with the claim that it may carry."""
         is_claim = proposal.term.number and not proposal.term.is_held
-        return self._back_off(proposal.term, placement, now) if is_claim else self._start(proposal, placement, now)
+        return self._back_off(proposal.term) if is_claim else self._start(proposal)
 
-    def _failure(self, command: Command, proposal: Proposal, placement: Placement, refusal: str = "") -> DataAnswer:
+    def _failure(self, command: Command, proposal: Proposal, refusal: str = "") -> DataAnswer:
         term = proposal.term
         needed = majority_of(term.voters.replica_sets[0])
         got = min(needed - 1, len(proposal.votes))
@@ -447,28 +429,28 @@ class Proposer(Service):
             return OutcomeUnknown(command.request, needed, got)
         if refusal:
             return Refused(command.request, refusal, retry=True)
-        absent = placement.names(peer for peer in term.voters.peers if peer not in proposal.votes)
+        absent = self._placement.names(peer for peer in term.voters.peers if peer not in proposal.votes)
         return QuorumNotMet(command.request, needed, got, f"no vote from: {absent}" if absent else "")
 
-    def _back_off(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
+    def _back_off(self, term: Term) -> list[Effect]:
         """Give up a term, and claim the next one immediately the first time and after a random delay thereafter.
 
         The delay must let a competitor finish two round trips, or slow proposers would outbid each other indefinitely.
         """
-        latency_ms = min(
-            max(LATENCY_MS_MIN, term.latency_ms), LATENCY_MS_MAX + self._round_trips.longest_ms(term.voters.peers)
-        )
-        if now.monotonic_ms - term.retry_at_ms > LOSSES_KEPT_MS + 4 * latency_ms:
-            term.losses, term.retry_at_ms = 0, now.monotonic_ms
+        latency_ms_max = LATENCY_MS_MAX + self._round_trips.longest_ms(term.voters.peers)
+        latency_ms = min(max(LATENCY_MS_MIN, term.latency_ms), latency_ms_max)
+        if self._step.now_ms - term.retry_at_ms > LOSSES_KEPT_MS + 4 * latency_ms:
+            term.losses = 0
+            term.retry_at_ms = self._step.now_ms
         if term.losses:
             limit_ms = latency_ms * min(BACKOFF_LATENCIES_MAX, 1 << min(term.losses, 4))
-            term.retry_at_ms = now.monotonic_ms + max(BACKOFF_MS_MIN, self._random.getrandbits(16) % limit_ms)
+            term.retry_at_ms = self._step.now_ms + max(BACKOFF_MS_MIN, self._random.getrandbits(16) % limit_ms)
         term.losses += 1
-        return self._give_up(term, placement, now)
+        return self._give_up(term)
 
-    def _give_up(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
+    def _give_up(self, term: Term) -> list[Effect]:
         self._end(term)
-        return self._resume(term, placement, now)
+        return self._resume(term)
 
     def _end(self, term: Term) -> None:
         """End the term and all its proposals, and queue their commands again."""
@@ -477,11 +459,11 @@ class Proposer(Service):
             self.bundles.remove(proposal)
             proposal.phase, proposal.queue, proposal.batch = "waiting", proposal.batch + proposal.queue, []
 
-    def _resume(self, term: Term, placement: Placement, now: Now) -> list[Effect]:
+    def _resume(self, term: Term) -> list[Effect]:
         effects: list[Effect] = []
         for proposal in list(term.proposals.values()):
             if proposal.phase == "waiting" and term.proposals.get(proposal.key) is proposal:
-                effects += self._start(proposal, placement, now)
+                effects += self._start(proposal)
         return effects
 
 

@@ -10,10 +10,9 @@ term (`term_after_loss`), which keeps versions and fencing tokens increasing.
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now, Reply
+from zdynamo.core.events import Effect, LogEvent, Reply
 from zdynamo.core.linearizable.catch_up import CatchUp
 from zdynamo.core.records.register import SEQUENCE_BITS
-from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import MIN_TOKEN_MAX, RecoverPartitions, RecoveryProgress, Refused
 
 UNTRUSTED_CLOCK = "recovery needs a confirmed clock, but this node has reached too few members: start more members"
@@ -30,17 +29,17 @@ class Recovery(Service):
     def handlers(self) -> Handlers:
         return {RecoverPartitions: self.on_request}
 
-    def on_request(self, client: bytes, request: RecoverPartitions, placement: Placement, now: Now) -> list[Effect]:
+    def on_request(self, client: bytes, request: RecoverPartitions) -> list[Effect]:
         """Recover those of the requested partitions in which this node is incomplete."""
         if not 0 <= request.min_token <= MIN_TOKEN_MAX:
             reason = f"min_token is {request.min_token}: use 0 to {MIN_TOKEN_MAX}"
             return [Reply(client, Refused(request.request, reason))]
-        if request.layout != placement.layout:
+        if request.layout != self._placement.layout:
             return [Reply(client, Refused(request.request, OTHER_LAYOUT, retry=True))]
         if not self._clock.is_trusted:
             return [Reply(client, Refused(request.request, UNTRUSTED_CLOCK, retry=True))]
-        remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(placement)))
+        remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(self._placement)))
         effects: list[Effect] = [Reply(client, RecoveryProgress(request.request, tuple(remaining)))]
-        if started := self._catch_up.force(remaining, request.min_token >> SEQUENCE_BITS, now):
+        if started := self._catch_up.force(remaining, request.min_token >> SEQUENCE_BITS):
             effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning"))
         return effects

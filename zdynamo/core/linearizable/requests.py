@@ -16,14 +16,13 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.direct_reads import DirectReads
 from zdynamo.core.coordinator.forwarding import HOPS_MAX, Forwarding
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL, NO_EXPIRY
-from zdynamo.core.events import Effect, Now, Reply
+from zdynamo.core.events import Effect, Reply
 from zdynamo.core.linearizable.commands import Command, read
 from zdynamo.core.linearizable.forwarding import ProposerForwarding, ProposerForwards
 from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import majority_of
-from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
     ANY_VERSION,
@@ -60,38 +59,30 @@ class LinearizableRequests(Service):
         self._forwards = ProposerForwards(context, self._take_over)
 
     def begin(
-        self,
-        origin: Origin,
-        message: DataRequest,
-        key: bytes,
-        partition: int,
-        due_ms: int,
-        hops: int,
-        placement: Placement,
-        now: Now,
+        self, origin: Origin, message: DataRequest, key: bytes, partition: int, due_ms: int, hops: int
     ) -> list[Effect]:
         """Refuse, forward, vote on or propose an admitted request, which has been forwarded `hops` times."""
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
             return answer(origin, Refused(message.request, reason))
         command = Command(origin, message.request, key, partition, due_ms)
-        owners = placement.readers[partition]
-        if not self._proposer.can_propose(partition, placement):
-            return self._forward_to_voters(command, message, hops, placement, now)
-        if type(message) is Get and type(origin) is bytes and (vote := self._vote(message, key, partition, placement)):
+        if not self._proposer.can_propose(partition):
+            return self._forward_to_voters(command, message, hops)
+        if type(message) is Get and type(origin) is bytes and (vote := self._vote(message, key, partition)):
             return [Reply(origin, vote, after=0)]
+        owners = self._placement.readers[partition]
         if _may_relay(origin, hops, owners):
             command.relay = partial(self._relay, message, hops)
-        if owners[0] == placement.me or hops >= HOPS_MAX:
-            return self._propose(command, message, placement, now)
-        return self._route(command, message, hops, placement, now)
+        if owners[0] == self._placement.me or hops >= HOPS_MAX:
+            return self._propose(command, message)
+        return self._route(command, message, hops)
 
-    def _vote(self, get: Get, key: bytes, partition: int, placement: Placement) -> Vote | None:
+    def _vote(self, get: Get, key: bytes, partition: int) -> Vote | None:
         """Return the result of a direct read, which a second owner must confirm, or None if it needs a proposal."""
-        if not get.layout or self._direct_reads.is_busy or placement.readers[partition][0] != placement.me:
+        if not get.layout or self._direct_reads.is_busy or self._placement.readers[partition][0] != self._placement.me:
             return None
         term = self._proposer.idle_term(key, partition)
-        copy = self._direct_reads.read_register(key, get.layout, placement) if term else None
+        copy = self._direct_reads.read_register(key, get.layout) if term else None
         if copy is None:
             return None
         version, encoded = copy
@@ -103,32 +94,32 @@ class LinearizableRequests(Service):
         self._counters["linearizable.reads"] += 1
         self._counters["reads.direct"] += 1
         self._pending.record_immediate_response()
-        return Vote(get.request, placement.me, version, read(register, key, get.request))
+        return Vote(get.request, self._placement.me, version, read(register, key, get.request))
 
-    def _route(self, command: Command, message: DataRequest, hops: int, placement: Placement, now: Now) -> list[Effect]:
+    def _route(self, command: Command, message: DataRequest, hops: int) -> list[Effect]:
         """Pass a request to an earlier owner, directly or through another. Propose it if no earlier owner is prompt."""
+        placement = self._placement
         owners = placement.readers[command.partition]
         earlier = owners[: owners.index(placement.me)]
-        if prompt := [peer for peer in self._forwards.prompt_peers(owners, placement, now) if peer in earlier]:
-            forwarding = self._new_forwarding(command, message, hops, placement)
-            return self._forwards.begin(forwarding, [*prompt, placement.me], placement, now)
+        if prompt := [peer for peer in self._forwards.prompt_peers(owners) if peer in earlier]:
+            forwarding = self._new_forwarding(command, message, hops)
+            return self._forwards.begin(forwarding, [*prompt, placement.me])
         states = [placement.members[owner].state for owner in earlier if owner in placement.members]
-        relayed = command.relay(command, placement, now) if command.relay and "unreachable" in states else []
-        return relayed or self._propose(command, message, placement, now) + self._forwards.ping(owners, placement, now)
+        relayed = command.relay(command) if command.relay and "unreachable" in states else []
+        return relayed or self._propose(command, message) + self._forwards.ping(owners)
 
-    def _relay(self, message: DataRequest, hops: int, command: Command, placement: Placement, now: Now) -> list[Effect]:
+    def _relay(self, message: DataRequest, hops: int, command: Command) -> list[Effect]:
         """Let another owner choose the proposer of a command. Return [] if none is available."""
-        peers = self._forwards.prompt_peers(placement.readers[command.partition], placement, now)
-        if not peers or now.monotonic_ms >= command.deadline_at_ms:
+        peers = self._forwards.prompt_peers(self._placement.readers[command.partition])
+        if not peers or self._step.now_ms >= command.deadline_at_ms:
             return []
-        forwarding = self._new_forwarding(command, message, hops, placement)
+        forwarding = self._new_forwarding(command, message, hops)
         forwarding.is_relayed = True
-        return self._forwards.begin(forwarding, [*peers, placement.me], placement, now)
+        return self._forwards.begin(forwarding, [*peers, self._placement.me])
 
-    def _forward_to_voters(
-        self, command: Command, message: DataRequest, hops: int, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def _forward_to_voters(self, command: Command, message: DataRequest, hops: int) -> list[Effect]:
         """Forward or refuse a request that this node cannot propose."""
+        placement = self._placement
         owners = placement.readers[command.partition]
         if hops >= HOPS_MAX or (hops and placement.me in owners):
             return answer(command.origin, Refused(message.request, NOT_VOTING, retry=True))
@@ -136,37 +127,35 @@ class LinearizableRequests(Service):
         if not candidates:
             reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
             return answer(command.origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))
-        candidates = self._forwards.prompt_peers(owners, placement, now) or candidates
-        forwarding = self._new_forwarding(command, message, hops, placement)
-        return self._forwards.begin(forwarding, candidates, placement, now)
+        candidates = self._forwards.prompt_peers(owners) or candidates
+        forwarding = self._new_forwarding(command, message, hops)
+        return self._forwards.begin(forwarding, candidates)
 
-    def _new_forwarding(
-        self, command: Command, message: DataRequest, hops: int, placement: Placement
-    ) -> ProposerForwarding:
+    def _new_forwarding(self, command: Command, message: DataRequest, hops: int) -> ProposerForwarding:
         self._counters["requests.forwarded"] += 1
-        owners = placement.readers[command.partition]
+        owners = self._placement.readers[command.partition]
         forwarding = ProposerForwarding(command.origin, message, hops, command.deadline_at_ms)
         forwarding.owners = owners
         forwarding.may_be_stored = command.may_be_applied
-        if placement.me in owners:  # Bypassing an owner is futile if its vote is needed.
-            forwarding.has_timeout = len(self._forwards.available_peers(owners, placement)) >= majority_of(owners)
+        if self._placement.me in owners:  # Bypassing an owner is futile if its vote is needed.
+            forwarding.has_timeout = len(self._forwards.available_peers(owners)) >= majority_of(owners)
         return forwarding
 
-    def _take_over(self, forwarding: Forwarding, placement: Placement, now: Now) -> list[Effect]:
+    def _take_over(self, forwarding: Forwarding) -> list[Effect]:
         assert isinstance(forwarding, ProposerForwarding)
         message = forwarding.message
-        key = storage_key(message.bucket.encode(), message.key, placement.partitions, placement.grouped)
+        key = storage_key(message.bucket.encode(), message.key, self._placement.partitions, self._placement.grouped)
         partition = partition_of_storage_key(key)
         command = Command(forwarding.origin, message.request, key, partition, forwarding.deadline_at_ms)
         command.may_be_applied = forwarding.may_be_stored and type(message) is not Get
         if not forwarding.is_relayed and _may_relay(forwarding.origin, forwarding.hops, forwarding.owners):
             command.relay = partial(self._relay, message, forwarding.hops)
-        return self._propose(command, message, placement, now)
+        return self._propose(command, message)
 
-    def _propose(self, command: Command, message: DataRequest, placement: Placement, now: Now) -> list[Effect]:
+    def _propose(self, command: Command, message: DataRequest) -> list[Effect]:
         if type(message) is Get:
             self._counters["reads.direct_fallbacks" if message.follows_vote else "linearizable.reads"] += 1
-            return self._proposer.submit(command, placement, now)
+            return self._proposer.submit(command)
         assert isinstance(message, WRITES), "the dispatcher refuses other requests"
         ttl_ms = getattr(message, "ttl_ms", 0)
         mutate = _as_mutate(message, self._buckets.of(message.bucket).expiry_ms if ttl_ms < 0 else ttl_ms)
@@ -177,7 +166,7 @@ class LinearizableRequests(Service):
         command.mutate, command.expects_done = mutate, type(message) is not Mutate
         command.keeps_ttl = ttl_ms == KEEP_TTL
         command.cutoff_ms = message.cutoff_ms if type(message) is Delete else 0
-        return self._proposer.submit(command, placement, now)
+        return self._proposer.submit(command)
 
     def _error(self, message: DataRequest, key: bytes) -> str:
         """Check the fields whose limits differ in a linearizable bucket."""

@@ -8,7 +8,6 @@ responds. Until then they may be the last copies. Merging them could also undo a
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import SEQUENCE_BITS, stamp_of
@@ -29,19 +28,19 @@ class StaleRegisters(Job):
         for number in self._replica.quarantine.partitions():
             self._partitions[number].has_stale_registers = True
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if before is None or before.layout != placement.layout:
             self.cancel("the layout changed")
             self._released.clear()
         if self._remaining():
-            self.wake(now)
+            self.wake()
 
-    def release(self, number: int, now: Now) -> bool:
+    def release(self, number: int) -> bool:
         """Start to merge a partition's quarantined registers, for a recovery. Return True if none remains."""
         partition = self._partitions[number]
         if partition.has_stale_registers:
             self._released.add(number)
-            self.wake(now)
+            self.wake()
         return not (partition.is_stale or partition.has_stale_registers)
 
     async def run(self) -> None:
@@ -59,17 +58,17 @@ class StaleRegisters(Job):
     async def _has_voting_majority(self, partition: Partition) -> bool:
         """Return True if a majority of the owners vote in the current round, or if no bucket needs their votes."""
         number = partition.number
-        if not self.placement.view.layout.has_linearizable("active"):
+        if not self._placement.view.layout.has_linearizable("active"):
             return True
-        voters = {self.placement.me} if self._replica.votes.can_vote(number, self.placement) else set()
-        if peers := [peer for peer in self.placement.readers_up[number] if self._has_handshake(peer)]:
-            request = FetchRegisters(UNNUMBERED, self.placement.layout, number, after_all_keys(number))
+        voters = {self._placement.me} if self._replica.votes.can_vote(number, self._placement) else set()
+        if peers := [peer for peer in self._placement.readers_up[number] if self._has_handshake(peer)]:
+            request = FetchRegisters(UNNUMBERED, self._placement.layout, number, after_all_keys(number))
             pages = self.send(peers, request, RegisterPage)
             await self.wait_for_responses()
             voters |= {
                 peer for peer, page in pages.items() if page.is_voter and not partition.is_stale_round(page.round)
             }
-        return is_majority(voters, self.placement.readers[number])
+        return is_majority(voters, self._placement.readers[number])
 
     async def _empty_quarantine(self, partition: Partition, *, merges: bool) -> None:
         """Remove the registers in throttled batches. Stop if the disk lacks space, or the copy is stale again."""
@@ -88,14 +87,14 @@ class StaleRegisters(Job):
                 if merges and self._is_current(key, stored):
                     self._replica.merge(0, key, stored[BIRTH_BYTES:], partition.round)
                 after = key
-            await self.sleep(self._throttle.transfers.pause_ms(self.now.monotonic_ms))
+            await self.sleep(self._throttle.transfers.pause_ms(self._step.now_ms))
 
     def _is_current(self, key: bytes, stored: bytes) -> bool:
         """Return False if the register belongs to a bucket that has been dropped, and perhaps created again."""
-        if not self._buckets.is_linearizable_key(key, active=True) or self.placement.is_misplaced(key):
+        if not self._buckets.is_linearizable_key(key, active=True) or self._placement.is_misplaced(key):
             return False
         name = self._buckets.of_key(key).name
         term = stamp_of(decode_stored(stored[BIRTH_BYTES:])) >> SEQUENCE_BITS
         return all(
-            term > each.earlier_term for each in self.placement.view.layout.buckets if each.settings.name == name
+            term > each.earlier_term for each in self._placement.view.layout.buckets if each.settings.name == name
         )

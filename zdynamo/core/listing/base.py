@@ -102,20 +102,20 @@ class Listings(Service, Handler):
         self._admission = admission
         self._in_progress = 0
 
-    def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, client: bytes, request: ListKeys, due_ms: int) -> list[Effect]:
         """Start a listing for an admitted request."""
         key_range = requested_range(request)
-        if placement.forming:
-            return answer(client, Refused(request.request, placement.forming, retry=True))
+        if self._placement.forming:
+            return answer(client, Refused(request.request, self._placement.forming, retry=True))
         if key_range.start >= key_range.end:
             return answer(client, KeysListed(request.request, (), request.after, more=False))
         if self._in_progress >= LISTINGS_MAX:
             return answer(client, self._admission.overloaded(request.request))
         self._counters["listings"] += 1
         operation = Listing(client, request, key_range, due_ms)
-        return self._query(operation, placement, now)
+        return self._query(operation)
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         """Restart the listings that the new layout affects."""
         if before is None or before.layout == placement.layout:
             return []
@@ -125,59 +125,53 @@ class Listings(Service, Handler):
                 continue
             if listing.range.is_grouped(before) != listing.range.is_grouped(placement):
                 effects += self._finish(listing, Refused(listing.request.request, REGROUPED, retry=True))
-            elif self._needs_restart(listing, placement):
+            elif self._needs_restart(listing):
                 self._drop(listing)
                 restarted = Listing(listing.client, listing.request, listing.range, listing.due_ms)
-                effects += self._query(restarted, placement, now)
+                effects += self._query(restarted)
         return effects
 
-    def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
+    def list_replica(self, sender: NodeId, message: ListReplica) -> list[Effect]:
         """Send a peer this node's visible keys in a range."""
         try:
             partition, bucket, _ = split_storage_key(message.start)
         except ValueError:
             partition, bucket = -1, b""
-        if not bucket or not 0 <= partition < len(placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
+        if not bucket or not 0 <= partition < len(self._placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
         key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end), message.reverse)
-        listed = self.list_locally(message.request, key_range, message.limit, placement)
+        listed = self.list_locally(message.request, key_range, message.limit)
         return [Send(sender, listed)]
 
-    def on_response(
-        self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, replica: NodeId, message: ReplicaListed, listing: Listing) -> list[Effect]:
         if replica in listing.waiting and is_valid_page(message, listing.range, listing.request.limit):
-            return self._on_listed(replica, message, listing, placement, now)
-        return self.on_failure(replica, listing, placement, now)
+            return self._on_listed(replica, message, listing)
+        return self.on_failure(replica, listing)
 
-    def on_failure(
-        self, replica: NodeId, listing: Listing, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
+    def on_failure(self, replica: NodeId, listing: Listing, *, unavailable: bool = False) -> list[Effect]:
         if replica not in listing.waiting:
             return []
         listing.waiting.remove(replica)
-        return self._fail_if_impossible(listing, placement)
+        return self._fail_if_impossible(listing)
 
     @abstractmethod
-    def _query(self, listing: Listing, placement: Placement, now: Now) -> list[Effect]:
+    def _query(self, listing: Listing) -> list[Effect]:
         """Request the page from the owners."""
 
     @abstractmethod
-    def _on_listed(
-        self, replica: NodeId, message: ReplicaListed, listing: Listing, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def _on_listed(self, replica: NodeId, message: ReplicaListed, listing: Listing) -> list[Effect]:
         """Record an owner's list, and compare the lists once the quorum is reached."""
 
     @abstractmethod
-    def _fail_if_impossible(self, listing: Listing, placement: Placement) -> list[Effect]:
+    def _fail_if_impossible(self, listing: Listing) -> list[Effect]:
         """Fail a listing that cannot reach its quorum with the owners that have yet to respond."""
 
     @abstractmethod
-    def list_locally(self, number: int, key_range: KeyRange, limit: int, placement: Placement) -> ReplicaListed:
+    def list_locally(self, number: int, key_range: KeyRange, limit: int) -> ReplicaListed:
         """Return this node's list of a range."""
 
     @abstractmethod
-    def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int, placement: Placement) -> bool:
+    def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int) -> bool:
         """Return True if settled lists from these nodes suffice for a partition of a survey."""
 
     @abstractmethod
@@ -185,7 +179,7 @@ class Listings(Service, Handler):
         """Return the number of lists that count towards the quorum."""
 
     @abstractmethod
-    def _needs_restart(self, listing: Listing, placement: Placement) -> bool:
+    def _needs_restart(self, listing: Listing) -> bool:
         """Return True if the responses so far do not count under a new layout."""
 
     @abstractmethod
@@ -202,7 +196,7 @@ class Listings(Service, Handler):
                 results[key] = result
         return results
 
-    def _read(self, listing: Listing, keys: list[bytes], placement: Placement, now: Now, *, pr: int) -> list[Effect]:
+    def _read(self, listing: Listing, keys: list[bytes], *, pr: int) -> list[Effect]:
         """Get the keys as a client would, and then respond."""
         if not keys:
             return self._respond(listing)
@@ -216,7 +210,7 @@ class Listings(Service, Handler):
             if not listing.answered:
                 self._pending.listing_reads += 1
                 get = Get(*header, split_storage_key(key)[2], r=pr, pr=pr)
-                effects += self._route(partial(self._on_read, listing, key), get, listing.due_ms, placement, now)
+                effects += self._route(partial(self._on_read, listing, key), get, listing.due_ms)
         return effects
 
     def _on_read(self, listing: Listing, key: bytes, response: DataAnswer) -> list[Effect]:

@@ -6,7 +6,7 @@ from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.dispatch import Route
-from zdynamo.core.events import Effect, Now, Reply, Send
+from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.core.listing.base import Listings
 from zdynamo.core.listing.quorum import QuorumListings
 from zdynamo.core.listing.registers import RegisterListings
@@ -37,7 +37,7 @@ class ListingRouter(Service):
             ReplicaSurveyed: self._pending.on_response,
         }
 
-    def begin(self, client: bytes, request: ListKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, client: bytes, request: ListKeys, due_ms: int) -> list[Effect]:
         listings = self._listings_of(request.bucket)
         reason = self._buckets.unavailable(request.bucket)
         is_group = request.partition == GROUP
@@ -45,21 +45,21 @@ class ListingRouter(Service):
             return [Reply(client, Refused(request.request, reason, retry=True))]
         if is_group:
             bucket = request.bucket.encode()
-            if bucket not in placement.grouped:
+            if bucket not in self._placement.grouped:
                 self._counters["requests.refused"] += 1
                 return [Reply(client, Refused(request.request, f"bucket {request.bucket!r} {NOT_GROUPED}"))]
-            partition = partition_of(bucket, request.prefix, placement.partitions, placement.grouped)
+            partition = partition_of(bucket, request.prefix, self._placement.partitions, self._placement.grouped)
             request = replace(request, partition=partition)
-        return listings.begin(client, request, due_ms, placement, now)
+        return listings.begin(client, request, due_ms)
 
-    def list_replica(self, sender: NodeId, message: ListReplica, placement: Placement, now: Now) -> list[Effect]:
+    def list_replica(self, sender: NodeId, message: ListReplica) -> list[Effect]:
         if len(message.start) > PREFIX_BYTES and self._buckets.is_dropping_key(message.start):
-            return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
+            return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=self._placement.layout))]
         is_linearizable = len(message.start) > PREFIX_BYTES and self._buckets.is_linearizable_key(message.start)
-        return (self._registers if is_linearizable else self._quorum).list_replica(sender, message, placement, now)
+        return (self._registers if is_linearizable else self._quorum).list_replica(sender, message)
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
-        return self._quorum.on_view(placement, before, now) + self._registers.on_view(placement, before, now)
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
+        return self._quorum.on_view(placement, before) + self._registers.on_view(placement, before)
 
     def _listings_of(self, bucket: str) -> Listings:
         return self._registers if self._buckets.kind_of(bucket) == "linearizable" else self._quorum

@@ -9,7 +9,7 @@ Ordinary pages cannot span partitions instead, because consecutive partitions ca
 from collections.abc import Callable
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Reply, Send
+from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.core.listing.base import Listings
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, is_valid_page, range_of
 from zdynamo.core.listing.registers import NOT_LIVE
@@ -45,28 +45,27 @@ class Surveys(Service, Handler):
         self._listings_of = listings_of
         self._in_progress = 0
 
-    def begin(self, client: bytes, request: SurveyKeys, due_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def begin(self, client: bytes, request: SurveyKeys, due_ms: int) -> list[Effect]:
         """Request the lists of all live owners."""
+        placement = self._placement
         if placement.forming or self._in_progress >= SURVEYS_MAX:
             return [Reply(client, KeysSurveyed(request.request, ()))]
         self._counters["listings"] += 1
         self._in_progress += 1
         survey = Survey(client, request, placement.layout)
-        survey.due_ms = min(due_ms, now.monotonic_ms + WAIT_MS)
+        survey.due_ms = min(due_ms, self._step.now_ms + WAIT_MS)
         peers = placement.others_up(placement.layout_members)
         survey.waiting = {placement.me, *peers}
         self._pending.add(survey, self)
         message = SurveyReplica(survey.number, placement.layout, request.bucket, request.partition, request.prefix)
-        local = ReplicaSurveyed(survey.number, self._list_locally(message, placement))
-        effects = self.on_response(placement.me, local, survey, placement, now)
+        local = ReplicaSurveyed(survey.number, self._list_locally(message))
+        effects = self.on_response(placement.me, local, survey)
         return effects or [Send(peer, message) for peer in peers]
 
-    def survey_replica(self, sender: NodeId, message: SurveyReplica, placement: Placement, now: Now) -> list[Effect]:
-        return [Send(sender, ReplicaSurveyed(message.request, self._list_locally(message, placement)))]
+    def survey_replica(self, sender: NodeId, message: SurveyReplica) -> list[Effect]:
+        return [Send(sender, ReplicaSurveyed(message.request, self._list_locally(message)))]
 
-    def on_response(
-        self, replica: NodeId, message: ReplicaSurveyed, survey: Survey, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, replica: NodeId, message: ReplicaSurveyed, survey: Survey) -> list[Effect]:
         """Record a member's lists, and respond once a quorum of every partition has responded."""
         if not self._pending.stop_waiting(survey, replica):
             return []
@@ -74,52 +73,52 @@ class Surveys(Service, Handler):
         request = survey.request
         listings = self._listings_of(request.bucket)
         responded = set(survey.responses)
-        partitions = _partitions_from(request.partition, placement)
-        if survey.waiting and not all(listings.is_quorum(responded, request, each, placement) for each in partitions):
+        partitions = _partitions_from(request.partition, self._placement)
+        if survey.waiting and not all(listings.is_quorum(responded, request, each) for each in partitions):
             return []
-        return self._respond(survey, placement)
+        return self._respond(survey)
 
-    def on_failure(
-        self, replica: NodeId, survey: Survey, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
+    def on_failure(self, replica: NodeId, survey: Survey, *, unavailable: bool = False) -> list[Effect]:
         is_last = self._pending.stop_waiting(survey, replica) and not survey.waiting
-        return self._respond(survey, placement) if is_last else []
+        return self._respond(survey) if is_last else []
 
-    def on_timeout(self, survey: Survey, placement: Placement, now: Now) -> list[Effect]:
-        return self._respond(survey, placement)
+    def on_timeout(self, survey: Survey) -> list[Effect]:
+        return self._respond(survey)
 
-    def _list_locally(self, message: SurveyReplica, placement: Placement) -> tuple[tuple[int, ReplicaListed], ...]:
+    def _list_locally(self, message: SurveyReplica) -> tuple[tuple[int, ReplicaListed], ...]:
         """Return this node's lists, up to the partition in which their records exceed the limits of one page."""
         bucket = message.bucket.encode()
         is_valid = 0 < len(bucket) <= BUCKET_BYTES_MAX and message.partition >= 0
-        if not is_valid or message.layout != placement.layout or self._buckets.unavailable(message.bucket):
+        if not is_valid or message.layout != self._placement.layout or self._buckets.unavailable(message.bucket):
             return ()
         listings = self._listings_of(message.bucket)
         lists: list[tuple[int, ReplicaListed]] = []
         records = size = 0
-        for partition in filter(placement.read_here.__contains__, _partitions_from(message.partition, placement)):
+        partitions = _partitions_from(message.partition, self._placement)
+        for partition in filter(self._placement.read_here.__contains__, partitions):
             key_range = range_of(bucket, partition, prefix=message.prefix)
             for key, stored in self._store.scan(key_range.start, key_range.end):
                 records += 1
                 size += len(key) + len(stored)
                 if records > SCAN_RECORDS or size > SCAN_BYTES:
                     return tuple(lists)
-            lists.append((partition, listings.list_locally(message.request, key_range, SCAN_RECORDS, placement)))
+            lists.append((partition, listings.list_locally(message.request, key_range, SCAN_RECORDS)))
         return tuple(lists)
 
-    def _respond(self, survey: Survey, placement: Placement) -> list[Effect]:
+    def _respond(self, survey: Survey) -> list[Effect]:
         self._in_progress -= 1
         self._pending.drop(survey)
-        partitions = _partitions_from(survey.request.partition, placement) if survey.layout == placement.layout else ()
-        agreed = [(each, keys) for each in partitions if (keys := self._agreed(survey, each, placement)) is not None]
+        is_current = survey.layout == self._placement.layout
+        partitions = _partitions_from(survey.request.partition, self._placement) if is_current else ()
+        agreed = [(each, keys) for each in partitions if (keys := self._agreed(survey, each)) is not None]
         return [Reply(survey.client, KeysSurveyed(survey.request.request, tuple(agreed)))]
 
-    def _agreed(self, survey: Survey, partition: int, placement: Placement) -> tuple[bytes, ...] | None:
+    def _agreed(self, survey: Survey, partition: int) -> tuple[bytes, ...] | None:
         """Return all keys of a partition, or None unless a quorum agrees on them and on the reaping round."""
         request = survey.request
         listings = self._listings_of(request.bucket)
         lists = {node: each[partition] for node, each in survey.responses.items() if partition in each}
-        if not listings.is_quorum(set(lists), request, partition, placement) or len(set(lists.values())) != 1:
+        if not listings.is_quorum(set(lists), request, partition) or len(set(lists.values())) != 1:
             return None
         listed = next(iter(lists.values()))
         key_range = range_of(request.bucket.encode(), partition, prefix=request.prefix)

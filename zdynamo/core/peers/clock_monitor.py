@@ -14,6 +14,7 @@ from zdynamo.core.events import Effect, LogEvent, Now, Send, ToRouter
 from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.keyspace import BUCKET_BYTES_MAX, partition_of
 from zdynamo.protocol.client import DataRequest
 from zdynamo.protocol.cluster import NodeId
@@ -53,7 +54,8 @@ class Sample(NamedTuple):
 class ClockMonitor(Component):
     """The latest measurement of each peer's clock, and the state of this node's clock that follows from them."""
 
-    def __init__(self, clock: HybridClock, round_trips: RoundTrips) -> None:
+    def __init__(self, step: Step, clock: HybridClock, round_trips: RoundTrips) -> None:
+        super().__init__(step)
         self.state: ClockState = "measuring"
         self.refusal = MEASURING  # Why the node does not coordinate requests. Empty if it does.
         self._clock = clock
@@ -69,31 +71,37 @@ class ClockMonitor(Component):
         return {Ping: self.on_ping, Pong: self.on_pong}
 
     def wall_ms(self, now: Now) -> int:
-        """Return the wall time that a majority of the members agreed on, or else the system time."""
+        """Return the wall time that a majority of the members agreed on, or else the system time.
+
+        The driver calls this between steps, so it passes the time.
+        """
         return now.wall_ms if self._agreed is None else now.monotonic_ms + self._agreed.epoch_ms
 
-    def is_last_resort(self, request: DataRequest, placement: Placement) -> bool:
+    def is_last_resort(self, request: DataRequest) -> bool:
         """Return True if this node's clock is skewed but it must serve the request, because no other owner is up."""
         if self.state != "skewed":
             return False
         bucket = request.bucket.encode()[:BUCKET_BYTES_MAX]  # Admission refuses a longer name afterwards.
-        return not placement.readers_up[partition_of(bucket, request.key, placement.partitions, placement.grouped)]
+        partition = partition_of(bucket, request.key, self._placement.partitions, self._placement.grouped)
+        return not self._placement.readers_up[partition]
 
-    def on_ping(self, peer: NodeId, ping: Ping, placement: Placement, now: Now) -> list[Effect]:
+    def on_ping(self, peer: NodeId, ping: Ping) -> list[Effect]:
         """Respond to a ping, with a reading of the system clock if the sender measures clocks."""
         if ping.sent_at_ms is None:
             return [Send(peer, Pong(ping.sequence))]
-        own = Sample(now.wall_ms - now.monotonic_ms)
+        own = Sample(self._step.now.wall_ms - self._step.now_ms)
         is_confirmed = self._agreed is not None and self._agree(self._agreed, own)
-        return [Send(peer, Pong(ping.sequence, ClockReading(ping.sent_at_ms, now.wall_ms, is_confirmed)))]
+        reading = ClockReading(ping.sent_at_ms, self._step.now.wall_ms, is_confirmed)
+        return [Send(peer, Pong(ping.sequence, reading))]
 
-    def on_pong(self, peer: NodeId, pong: Pong, placement: Placement, now: Now) -> list[Effect]:
-        return [ToRouter(placement.view.cluster, peer, pong), *self._measure(peer, pong, placement, now)]
+    def on_pong(self, peer: NodeId, pong: Pong) -> list[Effect]:
+        return [ToRouter(self._placement.view.cluster, peer, pong), *self._measure(peer, pong)]
 
-    def _measure(self, peer: NodeId, pong: Pong, placement: Placement, now: Now) -> list[Effect]:
+    def _measure(self, peer: NodeId, pong: Pong) -> list[Effect]:
         """Record the measurement that a pong completes."""
-        reading, now_ms = pong.clock, now.monotonic_ms
-        if peer not in placement.members or (reading and reading.ping_sent_at_ms > now_ms):
+        reading = pong.clock
+        now_ms = self._step.now_ms
+        if peer not in self._placement.members or (reading and reading.ping_sent_at_ms > now_ms):
             return []
         old, new, is_news = self._samples.get(peer), None, peer not in self._samples
         if reading:
@@ -108,72 +116,74 @@ class ClockMonitor(Component):
             if is_delayed and not has_moved and new.sent_at_ms - old.sent_at_ms < SAMPLE_KEPT_MS:
                 new = old._replace(is_confirmed=new.is_confirmed)
         self._samples[peer] = new
-        pings = self._round_trips.measure(peer, reading.ping_sent_at_ms, placement, now) if reading else []
-        return self.evaluate(placement, now) + pings if is_news or now_ms >= self._evaluate_at_ms else pings
+        pings = self._round_trips.measure(peer, reading.ping_sent_at_ms) if reading else []
+        return self.evaluate() + pings if is_news or now_ms >= self._evaluate_at_ms else pings
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         """Forget removed members. A node that has moved to another cluster starts measuring again."""
         if placement.view.cluster != self._cluster:
             self._cluster, self._agreed, self.state = placement.view.cluster, None, "measuring"
         placement.drop_former_members(self._samples)
-        return self.evaluate(placement, now)
+        return self.evaluate()
 
-    def evaluate(self, placement: Placement, now: Now) -> list[Effect]:
+    def evaluate(self) -> list[Effect]:
         """Decide the state of the clock and set the node's time. Return a log event if the state has changed."""
-        self._evaluate_at_ms = now.monotonic_ms + EVALUATE_MS
-        own, before = Sample(now.wall_ms - now.monotonic_ms), self.state
-        peers = [sample for peer, sample in self._samples.items() if sample and peer not in placement.down]
-        self.state, plausible = self._decide(own, peers, placement)
+        self._evaluate_at_ms = self._step.now_ms + EVALUATE_MS
+        own = Sample(self._step.now.wall_ms - self._step.now_ms)
+        before = self.state
+        peers = [sample for peer, sample in self._samples.items() if sample and peer not in self._placement.down]
+        self.state, plausible = self._decide(own, peers)
         epochs_ms = [sample.epoch_ms for sample in plausible]
-        self._clock.follow((min(epochs_ms), max(epochs_ms)) if epochs_ms else None, now)
-        self._clock.behind_ms = self._behind_ms(now)
-        self._clock.is_confirmed = self.state == "confirmed" or len(placement.members) == 1
-        self._clock.is_trusted = self._is_trusted(1 + len(peers), placement)
+        self._clock.follow((min(epochs_ms), max(epochs_ms)) if epochs_ms else None, self._step.now)
+        self._clock.behind_ms = self._behind_ms()
+        self._clock.is_confirmed = self.state == "confirmed" or len(self._placement.members) == 1
+        self._clock.is_trusted = self._is_trusted(1 + len(peers))
         others = plausible if self.state in ("skewed", "holdover") else peers
         offsets_ms = sorted((own.epoch_ms - other.epoch_ms for other in others), key=abs) or [0]
         self._offset_ms = offsets_ms[(len(offsets_ms) - 1) // 2]
         self.refusal = MEASURING if self.state == "measuring" else self._problem() if self.state == "skewed" else ""
-        pings = self._remeasure(placement, now.monotonic_ms)
+        pings = self._remeasure()
         if self.state == before or {self.state, before} <= NORMAL_STATES:
             return pings
         fields: dict[str, object] = {"state": self.state, "offset_ms": self._offset_ms}
         return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info"), *pings]
 
-    def _behind_ms(self, now: Now) -> int:
+    def _behind_ms(self) -> int:
         """Return the largest certain lead over this node's time among the peers whose clocks let them coordinate."""
-        epoch_ms = self._clock.wall_ms - now.monotonic_ms
+        epoch_ms = self._clock.wall_ms - self._step.now_ms
         leads_ms = [each.epoch_ms - each.error_ms - epoch_ms for each in self._samples.values() if each]
         return max([lead_ms for lead_ms in leads_ms if 0 < lead_ms <= 2 * self._clock.skew_ms], default=0)
 
-    def _remeasure(self, placement: Placement, now_ms: int) -> list[Effect]:
+    def _remeasure(self) -> list[Effect]:
         """Ping the peers with outdated samples in a large cluster, where the failure detector pings few peers."""
-        if placement.view.neighbours is None or now_ms < self._remeasure_at_ms:
+        now_ms = self._step.now_ms
+        if self._placement.view.neighbours is None or now_ms < self._remeasure_at_ms:
             return []
         self._remeasure_at_ms = now_ms + EVALUATE_MS
         oldest_ms = now_ms if self._problem() else self._outdated_before_ms
         outdated = [peer for peer, sample in self._samples.items() if sample and sample.sent_at_ms < oldest_ms]
-        pings: list[Effect] = [Send(peer, Ping(0, now_ms)) for peer in outdated if peer not in placement.down]
+        pings: list[Effect] = [Send(peer, Ping(0, now_ms)) for peer in outdated if peer not in self._placement.down]
         if not pings:
             self._evaluate_at_ms = now_ms + EVALUATE_LARGE_MS
         return pings
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Yield the notice for operators, if the clock needs attention."""
         if problem := self._problem():
             yield problem
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return the gauges that metrics and the readiness check use."""
         states = ("measuring", "skewed", "holdover", "disputed")
         gauges = {f"clock.{state}": int(self.state == state) for state in states}
         return gauges | {"clock.offset_ms": abs(self._offset_ms)}
 
-    def _decide(self, own: Sample, peers: list[Sample], placement: Placement) -> tuple[ClockState, list[Sample]]:
+    def _decide(self, own: Sample, peers: list[Sample]) -> tuple[ClockState, list[Sample]]:
         """Compare this node's clock with the majority's. Return its state and the clocks that may be correct.
 
         An empty list means that the node follows its own system clock.
         """
-        voters = len(placement.members) - sum(sample is None for sample in self._samples.values())
+        voters = len(self._placement.members) - sum(sample is None for sample in self._samples.values())
         if voters == 1:
             self._agreed = None
             return "alone", []
@@ -191,21 +201,21 @@ class ClockMonitor(Component):
             if self._agree(agreed, own):
                 return "confirmed", [own]
             return "skewed" if witnesses else "holdover", [agreed]
-        expects_pongs = not placement.suspects <= self._samples.keys()
+        expects_pongs = not self._placement.suspects <= self._samples.keys()
         if expects_pongs and self.state == "measuring":
             return "measuring", []
         if not all(self._agree(own, peer) for peer in peers):
             return "disputed", clocks
         return "alone" if expects_pongs and self.state == "alone" else "unconfirmed", []
 
-    def _is_trusted(self, clocks: int, placement: Placement) -> bool:
+    def _is_trusted(self, clocks: int) -> bool:
         """Return True if the node's time rests on a correct clock, provided that most members have one.
 
         Any half of the members then includes such a clock. `clocks` is the number that the node has compared.
         """
         if self.state == "measuring":
             return False
-        return self._agreed is not None or self.state == "alone" or 2 * clocks >= len(placement.members)
+        return self._agreed is not None or self.state == "alone" or 2 * clocks >= len(self._placement.members)
 
     def _agree(self, one: Sample, other: Sample) -> bool:
         return one.distance_ms(other) <= self._clock.skew_ms

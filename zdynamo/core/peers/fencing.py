@@ -7,8 +7,10 @@ always safe.
 
 from typing import NamedTuple, get_args
 
-from zdynamo.core.events import Effect, Now, Send, ToRouter
+from zdynamo.core.component import Component
+from zdynamo.core.events import Effect, Send, ToRouter
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaRefused, StoreHint, StoreReplica
@@ -28,19 +30,21 @@ class DeferredMessage(NamedTuple):
     due_ms: int  # The time at which the sender stops waiting for a response.
 
 
-class Fence:
+class Fence(Component):
     """Refuses or defers messages whose layout differs from this node's."""
 
-    def __init__(self) -> None:
+    def __init__(self, step: Step) -> None:
+        super().__init__(step)
         self._deferred: list[DeferredMessage] = []
 
-    def intercept(self, sender: NodeId, message: Fenced, placement: Placement, now: Now) -> list[Effect] | None:
+    def intercept(self, sender: NodeId, message: Fenced) -> list[Effect] | None:
         """Return the effects of refusing or deferring a message, or None if it may be processed."""
+        placement = self._placement
         if message.layout > placement.layout:
-            self._deferred = [each for each in self._deferred[1 - DEFERRED_MAX :] if each.due_ms > now.monotonic_ms]
+            self._deferred = [each for each in self._deferred[1 - DEFERRED_MAX :] if each.due_ms > self._step.now_ms]
             size = len(message.record) if isinstance(message, StoreReplica | StoreHint) else 0
             if size <= DEFERRED_BYTES_MAX // DEFERRED_MAX:
-                self._deferred.append(DeferredMessage(sender, message, now.monotonic_ms + message.deadline_ms))
+                self._deferred.append(DeferredMessage(sender, message, self._step.now_ms + message.deadline_ms))
             return [outdated(sender, placement)]
         key = message.start if isinstance(message, ListReplica) else message.key
         partition = int.from_bytes(key[:2], "big")
@@ -48,10 +52,10 @@ class Fence:
             return None
         return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
 
-    def release(self, now: Now) -> list[DeferredMessage]:
+    def release(self) -> list[DeferredMessage]:
         """Remove and return the unexpired deferred messages, to be dispatched again after a view change."""
         deferred, self._deferred = self._deferred, []
-        return [each for each in deferred if each.due_ms > now.monotonic_ms]
+        return [each for each in deferred if each.due_ms > self._step.now_ms]
 
 
 def outdated(newer: NodeId, placement: Placement) -> Effect:

@@ -8,9 +8,10 @@ level, receives a Refusal.
 from dataclasses import dataclass
 
 from zdynamo.core.component import Component, Handlers
-from zdynamo.core.events import Effect, LogEvent, Now, Send, SendToAddress, ToRouter
+from zdynamo.core.events import Effect, LogEvent, Send, SendToAddress, ToRouter
 from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId, is_replaced
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import Frame, Hello, IndirectPing, IndirectPong, PeerMessage, Ping, Pong, Refusal, Table
@@ -38,7 +39,8 @@ class Handshake:
 class Handshakes(Component):
     """The handshake state of every peer. Dropped frames are counted in `counters`."""
 
-    def __init__(self, counters: dict[str, int]) -> None:
+    def __init__(self, step: Step, counters: dict[str, int]) -> None:
+        super().__init__(step)
         self._by_peer: dict[NodeId, Handshake] = {}
         self._refused: dict[str, int] = {}  # The time of the last refusal, by sender.
         self._counters = counters
@@ -61,7 +63,7 @@ class Handshakes(Component):
         """Return the highest feature level in the peer's last Hello."""
         return self._by_peer[peer].highest_level
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         """Send a Hello to new and restarted members, or to all members if this node's generation has changed."""
         placement.drop_former_members(self._by_peer)
         if placement.view.me.generation != self._generation:
@@ -79,21 +81,21 @@ class Handshakes(Component):
                     handshake.received = 0  # The peer runs an older release, so its next Hello is refused.
                 if handshake.connected < generation or handshake.sent < handshake.latest:
                     handshake.connected = generation
-                    effects.append(self.send_hello(peer, placement, now.monotonic_ms))
+                    effects.append(self.send_hello(peer))
         return effects
 
-    def send_hello(self, peer: NodeId, placement: Placement, now_ms: int) -> Effect:
-        handshake, view = self._by_peer[peer], placement.view
-        handshake.sent, handshake.sent_at_ms = handshake.latest, now_ms
-        address = placement.members[peer].record.addresses.client
+    def send_hello(self, peer: NodeId) -> Effect:
+        handshake = self._by_peer[peer]
+        view = self._placement.view
+        handshake.sent = handshake.latest
+        handshake.sent_at_ms = self._step.now_ms
+        address = self._placement.members[peer].record.addresses.client
         hello = Hello(
             view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level
         )
         return Send(peer, hello)
 
-    def accept(
-        self, frame: Frame, placement: Placement | None, now_ms: int
-    ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
+    def accept(self, frame: Frame, placement: Placement | None) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
         """Return a frame's accepted messages and any handshake effects. The caller passes a Hello to `on_hello`.
 
         No message from another cluster is accepted, but its Hellos go to the router, because this node may be about to
@@ -105,7 +107,7 @@ class Handshakes(Component):
             if placement is None:
                 return (), to_router
             reason = f"this node belongs to cluster {placement.view.cluster}, but the peer belongs to {frame.cluster}"
-            return (), to_router + self._refuse(frame, hellos[0] if hellos else None, reason, now_ms)
+            return (), to_router + self._refuse(frame, hellos[0] if hellos else None, reason)
         me = placement.view.me
         handshake = self._by_peer.get(frame.sender)
         if (
@@ -115,34 +117,34 @@ class Handshakes(Component):
             and frame.to == me.id
         ):
             return frame.messages, []
-        return self._accept_without_handshake(frame, placement, now_ms)
+        return self._accept_without_handshake(frame)
 
-    def _accept_without_handshake(
-        self, frame: Frame, placement: Placement, now_ms: int
-    ) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
+    def _accept_without_handshake(self, frame: Frame) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
         """Accept a frame only if it contains a valid Hello and its sender was not removed or replaced."""
         sender, handshake = frame.sender, self._by_peer.get(frame.sender)
         hello = next((message for message in frame.messages if isinstance(message, Hello)), None)
-        if sender in placement.view.removed or is_replaced(frame.sender_generation, by=self.generation_of(sender)):
-            return (), self._refuse(frame, hello, FENCED, now_ms) if hello else []
+        is_removed = sender in self._placement.view.removed
+        if is_removed or is_replaced(frame.sender_generation, by=self.generation_of(sender)):
+            return (), self._refuse(frame, hello, FENCED) if hello else []
         if frame.messages == (Refusal(FENCED),):
             return (), [ToRouter(frame.cluster, sender, Refusal(FENCED))]
         if hello is not None:
-            if problem := _mismatch(hello, placement):
-                return (), self._refuse(frame, hello, problem, now_ms)
-            if hello.level.prepared > placement.view.level.prepared:
+            if problem := _mismatch(hello, self._placement):
+                return (), self._refuse(frame, hello, problem)
+            if hello.level.prepared > self._placement.view.level.prepared:
                 return (), [ToRouter(frame.cluster, frame.sender, hello)]  # The level is stored before any of its data.
             return frame.messages, []
         self._counters["frames.unexpected"] += 1
-        if handshake is None or frame.sender not in placement.members:
+        if handshake is None or frame.sender not in self._placement.members:
             return (), []
-        if now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
+        if self._step.now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
             return (), []
-        return (), [self.send_hello(frame.sender, placement, now_ms)]
+        return (), [self.send_hello(frame.sender)]
 
-    def on_hello(self, sender: NodeId, hello: Hello, placement: Placement, now_ms: int) -> list[Effect]:
+    def on_hello(self, sender: NodeId, hello: Hello) -> list[Effect]:
         """Record a valid Hello, and respond if the sender has no Hello from this process."""
-        member, view = hello.member, placement.members.get(sender)
+        member = hello.member
+        view = self._placement.members.get(sender)
         known = view.record if view else None
         if member.id != sender or not is_valid_record(member, known):
             return []
@@ -154,24 +156,24 @@ class Handshakes(Component):
         handshake.latest = handshake.received = max(handshake.latest, member.generation)
         if member.generation == handshake.latest:
             handshake.highest_level = hello.highest
-        if hello.heard_generation == placement.view.me.generation or handshake.connected < handshake.latest:
+        if hello.heard_generation == self._placement.view.me.generation or handshake.connected < handshake.latest:
             return []  # A new process gets a Hello when the connection to it is opened.
-        if handshake.sent == handshake.latest and now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
+        if handshake.sent == handshake.latest and self._step.now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
             return []
-        return [self.send_hello(sender, placement, now_ms)]
+        return [self.send_hello(sender)]
 
-    def on_refusal(self, sender: NodeId, message: Refusal, placement: Placement, now: Now) -> list[Effect]:
+    def on_refusal(self, sender: NodeId, message: Refusal) -> list[Effect]:
         """Log that a peer has refused this node."""
         return [_refusal_event(sender, message)]
 
-    def _refuse(self, frame: Frame, hello: Hello | None, reason: str, now_ms: int) -> list[Effect]:
+    def _refuse(self, frame: Frame, hello: Hello | None, reason: str) -> list[Effect]:
         self._counters["frames.foreign"] += 1
         last_ms = self._refused.get(frame.sender)
-        if last_ms is not None and now_ms - last_ms < REFUSAL_INTERVAL_MS:
+        if last_ms is not None and self._step.now_ms - last_ms < REFUSAL_INTERVAL_MS:
             return []
         while len(self._refused) >= REFUSED_MAX:
             del self._refused[next(iter(self._refused))]
-        self._refused[frame.sender] = now_ms
+        self._refused[frame.sender] = self._step.now_ms
         for message in frame.messages:
             if isinstance(message, Refusal):
                 return [_refusal_event(frame.sender, message)]

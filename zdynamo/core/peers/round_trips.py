@@ -11,8 +11,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from zdynamo.core.component import Component
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.hedging import NEAR_MS, near_limit_ms
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Ping
@@ -38,8 +39,9 @@ NO_PING = PingTime(duration_ms=0, sent_at_ms=-(2**62))  # Older than any ping.
 class RoundTrips(Component):
     """The latest pings of each peer."""
 
-    def __init__(self, slow_ms: int) -> None:
+    def __init__(self, step: Step, slow_ms: int) -> None:
         """Create an empty table. A peer is *slow* if its round trip is `slow_ms` above the usual one for its zone."""
+        super().__init__(step)
         self.far_ms: dict[NodeId, int] = {}  # The round trips above `NEAR_MS`, of peers that are not down.
         self._slow_ms = slow_ms
         self._samples_ms: dict[NodeId, tuple[int, ...]] = {}
@@ -49,23 +51,24 @@ class RoundTrips(Component):
         self._zones: dict[NodeId, str] = {}  # Of the members.
         self._lowest_ms: dict[str, int] = {}  # The lowest round trip to each zone since the node started.
 
-    def measure(self, peer: NodeId, sent_at_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def measure(self, peer: NodeId, sent_at_ms: int) -> list[Effect]:
         """Record the response to a ping. Return another ping if the result needs confirmation."""
-        now_ms = now.monotonic_ms
+        now_ms = self._step.now_ms
         if sent_at_ms < self._measured_at_ms.get(peer, sent_at_ms):  # Pings that waited through one pause count once.
             return []
         self._probed_at_ms.pop(peer, None)
         self._measured_at_ms[peer], sample_ms = now_ms, now_ms - sent_at_ms
         samples_ms = self._samples_ms[peer] = (*self._samples_ms.get(peer, ()), sample_ms)[-SAMPLES:]
         self._distance_ms[peer] = min(sample_ms, self._distance_ms.get(peer, sample_ms))
-        zone = placement.members[peer].record.zone
+        zone = self._placement.members[peer].record.zone
         self._lowest_ms[zone] = min(sample_ms, self._lowest_ms.get(zone, sample_ms))
-        self._update(peer, placement)
+        self._update(peer)
         confirmed_ms = min(samples_ms) if len(samples_ms) == SAMPLES else 0
         return [Send(peer, Ping(0, now_ms))] if sample_ms > near_limit_ms(confirmed_ms) else []
 
-    def probe(self, peers: Iterable[NodeId], now_ms: int) -> list[Effect]:
+    def probe(self, peers: Iterable[NodeId]) -> list[Effect]:
         """Ping the peers without a fresh measurement. An unanswered probe is repeated, because it may be lost."""
+        now_ms = self._step.now_ms
         pings: list[Effect] = []
         for peer in peers:
             first_ms, last_ms = self._probed_at_ms.get(peer, (now_ms, now_ms - self._slow_ms))
@@ -75,20 +78,20 @@ class RoundTrips(Component):
                 pings.append(Send(peer, Ping(0, now_ms)))
         return pings
 
-    def lagging(self, peers: Sequence[NodeId], needed: int, now_ms: int, *, allowed_ms: int = 0) -> list[NodeId]:
+    def lagging(self, peers: Sequence[NodeId], needed: int, *, allowed_ms: int = 0) -> list[NodeId]:
         """Return the peers that lag behind `needed` others by more than `allowed_ms`. `probe` keeps this current."""
         if not 0 < needed < len(peers):
             return []
-        return [peer for peer in peers if self._count_faster(peer, peers, now_ms, allowed_ms) >= needed]
+        return [peer for peer in peers if self._count_faster(peer, peers, allowed_ms) >= needed]
 
-    def _count_faster(self, peer: NodeId, others: Iterable[NodeId], now_ms: int, allowed_ms: int) -> int:
+    def _count_faster(self, peer: NodeId, others: Iterable[NodeId], allowed_ms: int) -> int:
         """Count the peers that are far less delayed. Their pings must be as recent, because all may have slowed."""
-        ping = self._slowest_ping(peer, now_ms)
+        ping = self._slowest_ping(peer)
         excess_ms = ping.duration_ms - allowed_ms - near_limit_ms(self.usual_ms(peer))
         if excess_ms <= 0:
             return 0
         recent = [other for other in others if other != peer and self._last_ping(other).sent_at_ms >= ping.sent_at_ms]
-        delays_ms = [self._slowest_ping(other, now_ms).duration_ms - self.usual_ms(other) for other in recent]
+        delays_ms = [self._slowest_ping(other).duration_ms - self.usual_ms(other) for other in recent]
         return sum(2 * delay_ms < excess_ms for delay_ms in delays_ms)
 
     def usual_ms(self, peer: NodeId) -> int:
@@ -102,16 +105,16 @@ class RoundTrips(Component):
         duration_ms = self._samples_ms[peer][-1]
         return PingTime(duration_ms, self._measured_at_ms[peer] - duration_ms)
 
-    def _slowest_ping(self, peer: NodeId, now_ms: int) -> PingTime:
+    def _slowest_ping(self, peer: NodeId) -> PingTime:
         """Return the last ping, or an unanswered probe that has already taken longer."""
-        probed_at_ms, _ = self._probed_at_ms.get(peer, (now_ms, now_ms))
-        return max(self._last_ping(peer), PingTime(now_ms - probed_at_ms, probed_at_ms))
+        probed_at_ms, _ = self._probed_at_ms.get(peer, (self._step.now_ms, self._step.now_ms))
+        return max(self._last_ping(peer), PingTime(self._step.now_ms - probed_at_ms, probed_at_ms))
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         placement.drop_former_members(self._probed_at_ms)
         self._zones = {peer: member.record.zone for peer, member in placement.members.items()}
         for peer in list(self._samples_ms):
-            self._update(peer, placement)
+            self._update(peer)
             if peer not in placement.members or placement.is_down(peer):
                 self._distance_ms.pop(peer, None)
             if peer not in placement.members:
@@ -119,9 +122,9 @@ class RoundTrips(Component):
         for zone in self._lowest_ms.keys() - placement.zones.values():
             del self._lowest_ms[zone]
 
-    def _update(self, peer: NodeId, placement: Placement) -> None:
+    def _update(self, peer: NodeId) -> None:
         self.far_ms.pop(peer, None)
-        if (round_trip_ms := min(self._samples_ms[peer])) > NEAR_MS and not placement.is_down(peer):
+        if (round_trip_ms := min(self._samples_ms[peer])) > NEAR_MS and not self._placement.is_down(peer):
             self.far_ms[peer] = round_trip_ms
 
     def longest_ms(self, peers: Iterable[NodeId]) -> int:
@@ -144,23 +147,23 @@ class RoundTrips(Component):
         limit_ms = near_limit_ms(min(round_trips_ms.values(), default=0))
         return tuple(sorted(round_trips_ms, key=lambda peer: max(limit_ms, round_trips_ms[peer])))
 
-    def describe(self, placement: Placement) -> tuple[RoundTrip, ...]:
+    def describe(self) -> tuple[RoundTrip, ...]:
         """Return the round trip of each measured peer that is not down."""
         return tuple(
-            RoundTrip(peer, min(samples_ms), len(samples_ms) == SAMPLES and self._is_slow(peer, placement))
+            RoundTrip(peer, min(samples_ms), len(samples_ms) == SAMPLES and self._is_slow(peer))
             for peer, samples_ms in sorted(self._samples_ms.items())
-            if not placement.is_down(peer)
+            if not self._placement.is_down(peer)
         )
 
-    def _is_slow(self, peer: NodeId, placement: Placement) -> bool:
-        zone = placement.members[peer].record.zone
-        usual_ms = 0 if zone == placement.view.me.zone else self._lowest_ms.get(zone, 0)
+    def _is_slow(self, peer: NodeId) -> bool:
+        zone = self._placement.members[peer].record.zone
+        usual_ms = 0 if zone == self._placement.view.me.zone else self._lowest_ms.get(zone, 0)
         return self.far_ms.get(peer, 0) >= near_limit_ms(usual_ms) + self._slow_ms
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Name the slow peers. If all of several peers are slow, the cause is probably this node."""
-        measured = self.describe(placement)
-        slow = sorted(f"{placement.name_of(each.peer)} ({each.ms} ms)" for each in measured if each.is_slow)
+        measured = self.describe()
+        slow = sorted(f"{self._placement.name_of(each.peer)} ({each.ms} ms)" for each in measured if each.is_slow)
         if len(slow) == len(measured) > 1:
             yield f"all peers respond slowly: {', '.join(slow)} (check this node's network, disk and load)"
         elif slow:

@@ -12,9 +12,10 @@ from collections.abc import Collection, Iterable
 from typing import Literal
 
 from zdynamo.core.component import Component
-from zdynamo.core.events import Effect, Now, ToRouter
+from zdynamo.core.events import Effect, ToRouter
 from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.hedging import Budget
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import PathLost
@@ -32,9 +33,10 @@ RESPONSES = (ReplicasAgreed, ReplicaStored, ReplicaFetched, ReplicaRefused)
 class PeerTimeouts(Component):
     """Decides how long to wait for each peer, and when a fallback may replace it."""
 
-    def __init__(self, replica_timeout_ms: int) -> None:
+    def __init__(self, step: Step, replica_timeout_ms: int) -> None:
+        super().__init__(step)
         self.lost: set[NodeId] = set()  # Members that have sent nothing since their connection broke.
-        self.round_trips = RoundTrips(slow_ms=replica_timeout_ms)
+        self.round_trips = RoundTrips(step, slow_ms=replica_timeout_ms)
         self._timeout_ms = replica_timeout_ms
         self.requests = 0  # Number of requests that this node has admitted.
         self._peak_ms: dict[NodeId, float] = {}  # Recent peak latency of the peers that need a longer timeout.
@@ -42,7 +44,7 @@ class PeerTimeouts(Component):
         self._timeouts: dict[NodeId, tuple[int, int]] = {}  # Number of consecutive timeouts, and time of the last.
         self._budget = Budget(FALLBACK_SHARE, FALLBACK_BURST)
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Forget former members, and the latency of members that are down: only their responses could lower it."""
         self.lost.intersection_update(placement.members)
         placement.drop_former_members(self._timeouts)
@@ -56,13 +58,18 @@ class PeerTimeouts(Component):
         if peer in self._timeouts and any(isinstance(message, RESPONSES) for message in messages):
             del self._timeouts[peer]
 
-    def timed_out(self, peer: NodeId, began_ms: int, now_ms: int) -> bool:
+    def record_timeouts(self, peers: Iterable[NodeId], began_ms: int) -> list[Effect]:
+        """Record a request's timeout for each peer, and report those with too many in a row to the router."""
+        unresponsive = [peer for peer in peers if self.timed_out(peer, began_ms)]
+        return [effect for peer in unresponsive for effect in path_lost(self._placement, peer, "timeouts")]
+
+    def timed_out(self, peer: NodeId, began_ms: int) -> bool:
         """Record the timeout of a request started at `began_ms`. Return True after `TIMEOUTS_MAX` in a row."""
         count, at_ms = self._timeouts.get(peer, (0, began_ms))
         if began_ms < at_ms:  # Overlapping requests count as one timeout.
             return False
         if count + 1 < TIMEOUTS_MAX:
-            self._timeouts[peer] = count + 1, now_ms
+            self._timeouts[peer] = count + 1, self._step.now_ms
             return False
         self._timeouts.pop(peer, None)
         return True
@@ -104,11 +111,3 @@ def path_lost(placement: Placement, member: NodeId, cause: Literal["lost", "time
     if member not in placement.members or member == placement.me:
         return []
     return [ToRouter(placement.view.cluster, placement.me, PathLost(member, cause))]
-
-
-def timed_out(
-    peers: Iterable[NodeId], began_ms: int, peer_timeouts: PeerTimeouts, placement: Placement, now: Now
-) -> list[Effect]:
-    """Record a request's timeout for each peer, and report peers with too many consecutive timeouts to the router."""
-    unresponsive = [peer for peer in peers if peer_timeouts.timed_out(peer, began_ms, now.monotonic_ms)]
-    return [effect for peer in unresponsive for effect in path_lost(placement, peer, "timeouts")]

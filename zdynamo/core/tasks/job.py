@@ -7,10 +7,9 @@ from msgspec.structs import replace
 
 from zdynamo.core.background.throttle import Account
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect
 from zdynamo.core.peers.response_times import Numbered
 from zdynamo.core.pending import Operation
-from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.task import NoResponse, Response, Task, WakeUp
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import NodeId
@@ -23,19 +22,19 @@ class Job(Service, Task):
 
     def __init__(self, context: NodeContext) -> None:
         Service.__init__(self, context)
-        Task.__init__(self, Account(context.throttle), context.response_times)
+        Task.__init__(self, context.step, Account(context.throttle), context.response_times)
         self._timer = context.timers.add(self._continue)
 
-    def wake(self, now: Now) -> None:
+    def wake(self) -> None:
         """Start `run` at the next tick. If it is already running, only end its current sleep."""
         self.has_ended = False
         if not self._awaited:
-            self._timer.by(now.monotonic_ms)
+            self._timer.by(self._step.now_ms)
 
-    def start(self, placement: Placement, now: Now) -> list[Effect]:
+    def start(self) -> list[Effect]:
         """Start `run` in this step, unless it is already running."""
         self.has_ended = False
-        return [] if self._procedure else self._continue(placement, now)
+        return [] if self._procedure else self._continue()
 
     def send(
         self, peers: Sequence[NodeId], request: Any, expected: type[Response], *, key: bytes = b"", size: int = 0
@@ -49,29 +48,25 @@ class Job(Service, Task):
         self._pending.add(operation, self)
         self._pending.mark_answered(operation)  # No client waits for it.
         responses = super().send(peers, replace(request, request=operation.number), expected)
-        delay_ms = self._congestion.delays.round_trip_ms(peers, self.now.monotonic_ms)
+        delay_ms = self._congestion.delays.round_trip_ms(peers, self._step.now_ms)
         self._pending.reschedule(operation, self.due_ms + delay_ms)
         return responses
 
-    def on_response(
-        self, peer: NodeId, response: Numbered, operation: Operation, placement: Placement, now: Now
-    ) -> list[Effect]:
+    def on_response(self, peer: NodeId, response: Numbered, operation: Operation) -> list[Effect]:
         self._pending.stop_waiting(operation, peer)
         if (peer, operation.number) not in self._awaited:  # It is a duplicate, or belongs to a cancelled run.
             return []
-        return self._continue(placement, now, (peer, response))
+        return self._continue((peer, response))
 
-    def on_failure(
-        self, peer: NodeId, operation: Operation, placement: Placement, now: Now, *, unavailable: bool = False
-    ) -> list[Effect]:
-        return self.on_response(peer, NoResponse(operation.number), operation, placement, now)
+    def on_failure(self, peer: NodeId, operation: Operation, *, unavailable: bool = False) -> list[Effect]:
+        return self.on_response(peer, NoResponse(operation.number), operation)
 
-    def on_timeout(self, operation: Operation, placement: Placement, now: Now) -> list[Effect]:
+    def on_timeout(self, operation: Operation) -> list[Effect]:
         peers = sorted(operation.waiting)
-        return [effect for peer in peers for effect in self.on_failure(peer, operation, placement, now)]
+        return [effect for peer in peers for effect in self.on_failure(peer, operation)]
 
-    def _continue(self, placement: Placement, now: Now, wake_up: WakeUp = None) -> list[Effect]:
-        effects = self.resume(placement, now, wake_up)
+    def _continue(self, wake_up: WakeUp = None) -> list[Effect]:
+        effects = self.resume(wake_up)
         if not self.has_ended:
             self._timer.set(NEVER if self._awaited else self.due_ms)
         return effects

@@ -3,7 +3,7 @@
 A task is a coroutine without an event loop. It runs only inside a step, until it waits for peers or for a time, so it
 is as deterministic as a handler.
 
-Other events may run at every `await`. Afterwards, read `placement` and the partition's state again. Never keep a scan
+Other events may run at every `await`. Afterwards, read the placement and the partition's state again. Never keep a scan
 of the store open across an `await`. A task ends with its process, so progress that must survive belongs in the store.
 """
 
@@ -14,9 +14,9 @@ from typing import Any, NamedTuple, TypeVar
 
 from zdynamo.core.background.throttle import Account
 from zdynamo.core.background.timing import TIMEOUT_MS
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect
 from zdynamo.core.peers.response_times import Numbered, ResponseTimes
-from zdynamo.core.ring.placement import Placement
+from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId
 
 NO_RESPONSE = "did not respond"
@@ -40,11 +40,10 @@ class Task(ABC):
     """One run of a protocol. Its scheduler calls `resume` to start it, with each response, and at `due_ms`."""
 
     timeout_ms_min = TIMEOUT_MS
-    placement: Placement  # These three belong to the step that is running the task.
-    now: Now
-    effects: list[Effect]
+    effects: list[Effect]  # Of the step that is running the task.
 
-    def __init__(self, account: Account, response_times: ResponseTimes) -> None:
+    def __init__(self, step: Step, account: Account, response_times: ResponseTimes) -> None:
+        self._step = step
         self.due_ms = 0
         self.has_ended = False
         self.failure = ""  # The reason, if the task failed or was cancelled.
@@ -60,12 +59,11 @@ class Task(ABC):
     async def run(self) -> None:
         """Carry out the protocol. Raises: TaskFailed."""
 
-    def resume(self, placement: Placement, now: Now, wake_up: WakeUp = None) -> list[Effect]:
+    def resume(self, wake_up: WakeUp = None) -> list[Effect]:
         """Run the task until it waits or ends, and return its effects, including those that precede a failure."""
         if self.has_ended:
             return []
-        self.placement = placement
-        self.now = now
+        self._placement = self._step.placement  # A task may be short-lived, so it does not subscribe.
         self.effects = []
         if self._procedure is None:
             self._procedure = self.run()
@@ -90,15 +88,15 @@ class Task(ABC):
         self.failure = reason
         self.due_ms = 0
 
-    def extend(self, delay_ms: int, now: Now) -> None:
+    def extend(self, delay_ms: int) -> None:
         """Wait longer if the network delay has grown since the last request, because data may be in transit."""
         if not self.has_ended and delay_ms > self._extended_ms:
-            self.due_ms = now.monotonic_ms + delay_ms
+            self.due_ms = self._step.now_ms + delay_ms
             self._extended_ms = delay_ms
 
     async def sleep(self, for_ms: int) -> None:
         """Let other events run for this long. Responses that arrive meanwhile are late, and are ignored."""
-        self.due_ms = self.now.monotonic_ms + for_ms
+        self.due_ms = self._step.now_ms + for_ms
         while await _suspend():
             pass
 
@@ -110,7 +108,7 @@ class Task(ABC):
         check()
         account = self._account
         spent = account.spent
-        while pause_ms := account.pause_ms(self.now.monotonic_ms, ignored_bytes=account.spent - spent):
+        while pause_ms := account.pause_ms(self._step.now_ms, ignored_bytes=account.spent - spent):
             await self.sleep(pause_ms)
             check()
 
@@ -130,15 +128,14 @@ class Task(ABC):
         responses = self.send(peers, request, expected)
         await self.wait_for_responses(accept)
         if missing := sorted(set(peers).difference(responses)):
-            raise TaskFailed(f"{self.placement.names(missing)} {NO_RESPONSE}")
+            raise TaskFailed(f"{self._placement.names(missing)} {NO_RESPONSE}")
         return responses
 
     def send(self, peers: Sequence[NodeId], request: Numbered, expected: type[Response]) -> dict[NodeId, Response]:
         """Send a request to the peers. Return the dictionary that `wait_for_responses` fills with their responses."""
-        now_ms = self.now.monotonic_ms
-        self.effects += self._response_times.send(peers, request, expected, now_ms)
+        self.effects += self._response_times.send(peers, request, expected)
         self.request_number = request.request
-        self.due_ms = now_ms + self._response_times.timeout_ms(peers, expected, self.timeout_ms_min)
+        self.due_ms = self._step.now_ms + self._response_times.timeout_ms(peers, expected, self.timeout_ms_min)
         self._extended_ms = 0
         responses: dict[NodeId, Response] = {}
         self._awaited |= {(peer, request.request): (expected, responses) for peer in peers}
@@ -162,7 +159,7 @@ class Task(ABC):
 
     def fault_of(self, node: NodeId, reason: str) -> TaskFailed:
         """Return the failure to raise. `reason` is phrased to follow the node's name."""
-        return TaskFailed(f"{self.placement.name_of(node)} {reason}")
+        return TaskFailed(f"{self._placement.name_of(node)} {reason}")
 
 
 @coroutine

@@ -10,7 +10,6 @@ from typing import Literal, get_args
 from msgspec import Struct
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Now
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.background import ReapAsk
@@ -38,11 +37,11 @@ class Backlog(Service):
         self._delays: dict[int, Delay] = {}  # By partition, longest first.
         self._usual_ms = self._limits.receipt_ms + self._limits.reap_interval_ms  # Receipts can keep a due record.
 
-    def on_sweep(self, partition: int, placement: Placement, now_ms: int) -> None:
+    def on_sweep(self, partition: int) -> None:
         """Check a partition for due entries, even if reaping is blocked."""
-        is_owner = placement.me in placement.writers[partition]
+        is_owner = self._placement.me in self._placement.writers[partition]
         if is_owner and (first := self._index.first_due(partition, self._clock.safe_wall_ms)):
-            self._delays.setdefault(partition, Delay(now_ms, first))
+            self._delays.setdefault(partition, Delay(self._step.now_ms, first))
         else:
             self._delays.pop(partition, None)
 
@@ -56,33 +55,34 @@ class Backlog(Service):
         if (delay := self._delays.get(partition)) and self._store.get(delay.first.position) is None:
             del self._delays[partition]
 
-    def is_overlooked(self, ask: ReapAsk, placement: Placement, now_ms: int) -> bool:
+    def is_overlooked(self, ask: ReapAsk) -> bool:
         """Return True if another leader's pass omits an entry that has been due for unusually long.
 
         That leader may lack the record, because anti-entropy skips tombstones. In a busy partition, its passes would
         postpone this node's sweep forever. If this node's own passes are as late, load is the likelier cause.
         """
         delay = self._delays.get(ask.partition)
-        if delay is None or now_ms - delay.since_ms < self._usual_ms:
+        if delay is None or self._step.now_ms - delay.since_ms < self._usual_ms:
             return False
+        placement = self._placement
         led = (each for partition, each in self._delays.items() if placement.me in placement.writers[partition][:1])
-        if any(now_ms - each.since_ms >= self._usual_ms for each in led if each is not delay):
+        if any(self._step.now_ms - each.since_ms >= self._usual_ms for each in led if each is not delay):
             return False
         return all(key != delay.first.key for key, _ in ask.items)
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         gauges = {f"reap.delay_s.{cause}": 0 for cause in get_args(Cause)}
         if longest := next(iter(self._delays.values()), None):
-            cause, _ = _diagnose(longest, placement)
-            gauges[f"reap.delay_s.{cause}"] = (now.monotonic_ms - longest.since_ms) // 1000
+            cause, _ = _diagnose(longest, self._placement)
+            gauges[f"reap.delay_s.{cause}"] = (self._step.now_ms - longest.since_ms) // 1000
         return gauges
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         longest = next(iter(self._delays.values()), None)
         if longest is None:
             return
-        cause, explanation = _diagnose(longest, placement)
-        delay_ms = now.monotonic_ms - longest.since_ms
+        cause, explanation = _diagnose(longest, self._placement)
+        delay_ms = self._step.now_ms - longest.since_ms
         if delay_ms >= self._usual_ms + NOTICE_MS[cause]:
             size = f", with {self._index.queued:,} deleted or expiring keys stored" if self._index.queued else ""
             yield f"reaping has been behind for {delay_ms // 60_000} min{size}: {explanation}"

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Randomness
+from zdynamo.core.events import Effect, Randomness
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
@@ -74,17 +74,17 @@ class Reaper(Service):
     def handlers(self) -> Handlers:
         return dict.fromkeys(self._handlers, self.on_message)
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
-        self._participant.on_view(placement, before, now)
-        self._stripper.on_view_changed(placement)
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
+        self._participant.on_view(placement, before)
+        self._stripper.on_view_changed()
         led = [partition for partition, owners in enumerate(placement.writers) if placement.me in owners[:1]]
         self._pace.assign(led, copies=placement.view.constants.n)
         self._set_timer()
 
-    def _sweep_now(self, partitions: Iterable[int], now: Now) -> None:
+    def _sweep_now(self, partitions: Iterable[int]) -> None:
         for partition in partitions:
             sweep = self._schedule.of(partition)
-            self._schedule.set(partition, min(now.monotonic_ms, sweep.due_ms if sweep else NEVER))
+            self._schedule.set(partition, min(self._step.now_ms, sweep.due_ms if sweep else NEVER))
         self._set_timer()
 
     def _set_timer(self) -> None:
@@ -94,32 +94,32 @@ class Reaper(Service):
             due_ms = min(due_ms, *(current.due_ms for current in self._passes.values()))
         self._timer.set(min(due_ms, self._schedule.fresh_due_ms, self._stripper.due_ms))
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         index = self._replica.tombstones
         return {"tombstones.waiting": index.queued if index.is_by_time else self._schedule.waiting}
 
     def in_progress(self) -> dict[str, int]:
         return {"passes": len(self._passes)}
 
-    def on_timer(self, placement: Placement, now: Now) -> list[Effect]:
+    def on_timer(self) -> list[Effect]:
         effects: list[Effect] = []
-        if now.monotonic_ms >= self._stripper.due_ms:
-            effects += self._rewrite(self._stripper.step(placement, now.monotonic_ms), placement, now)
-        for current in [each for each in self._passes.values() if now.monotonic_ms >= each.due_ms]:
-            effects += self._resume(current, placement, now)
-        effects += self._begin_passes(placement, now)
+        if self._step.now_ms >= self._stripper.due_ms:
+            effects += self._rewrite(self._stripper.step())
+        for current in [each for each in self._passes.values() if self._step.now_ms >= each.due_ms]:
+            effects += self._resume(current)
+        effects += self._begin_passes()
         self._set_timer()
         return effects
 
-    def _begin_passes(self, placement: Placement, now: Now) -> list[Effect]:
-        now_ms = now.monotonic_ms
+    def _begin_passes(self) -> list[Effect]:
+        now_ms = self._step.now_ms
         self._schedule.alignment.sample(self._replica.tombstones.demand.values(), now_ms)
         if now_ms >= self._schedule.fresh_due_ms:
-            self._schedule.schedule_fresh(placement, now_ms)
+            self._schedule.schedule_fresh(self._placement, now_ms)
         if now_ms < self._scan_at_ms:
             return []
-        self._pace.earn(has_work=self._has_work(now_ms))
-        if delay_ms := self._pace.delay_ms(now_ms):
+        self._pace.earn(has_work=self._has_work())
+        if delay_ms := self._pace.delay_ms():
             self._scan_at_ms = now_ms + delay_ms
             return []
         effects: list[Effect] = []
@@ -129,39 +129,39 @@ class Reaper(Service):
             partition = self._schedule.due(now_ms)
             if partition is None:
                 break
-            effects += self._begin_pass(partition, work, placement, now)
+            effects += self._begin_pass(partition, work)
             scans += 1
         if scans or work.is_at_limit:
             self._scan_at_ms = now_ms + STEP_INTERVAL_MS
             self._pace.rest_until(self._scan_at_ms + work.keys // KEYS_PER_MS + work.entries // ENTRIES_PER_MS)
-        self._pace.charge(work, voters=placement.view.constants.n)
-        self._pace.earn(has_work=self._has_work(now_ms))
-        return effects + self._rewrite(work.rewrites, placement, now)
+        self._pace.charge(work, voters=self._placement.view.constants.n)
+        self._pace.earn(has_work=self._has_work())
+        return effects + self._rewrite(work.rewrites)
 
-    def _has_work(self, now_ms: int) -> bool:
+    def _has_work(self) -> bool:
         """Return True if a sweep is due, or will continue when its pass ends."""
         sweeps = map(self._schedule.of, self._passes)
-        return self._schedule.next_due_ms <= now_ms or any(sweep and sweep.after for sweep in sweeps)
+        return self._schedule.next_due_ms <= self._step.now_ms or any(sweep and sweep.after for sweep in sweeps)
 
-    def _rewrite(self, keys: list[bytes], placement: Placement, now: Now) -> list[Effect]:
+    def _rewrite(self, keys: list[bytes]) -> list[Effect]:
         """Replace dead registers with tombstones of the current term, which a pass can reap."""
         if not keys:
             return []
-        timeout_ms = heal_timeout_ms(self._context, placement.layout_members)
-        return [effect for key in keys for effect in self._heal(key, timeout_ms, placement, now)]
+        timeout_ms = heal_timeout_ms(self._context, self._placement.layout_members)
+        return [effect for key in keys for effect in self._heal(key, timeout_ms)]
 
-    def _heal(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]:
+    def _heal(self, key: bytes, timeout_ms: int) -> list[Effect]:
         """Synchronize all owners of a storage key, allowing at least `timeout_ms` for a response.
 
         Only the preferred proposer rewrites a register, and another owner copies it there. If both claimed terms, each
         would outdate the other's tombstones before they were reaped.
         """
         needs_rewrite = self._buckets.is_linearizable_key(key, active=True)
-        if needs_rewrite and not self._proposer.is_preferred(partition_of_storage_key(key), placement):
+        if needs_rewrite and not self._proposer.is_preferred(partition_of_storage_key(key)):
             needs_rewrite = not stamp_of(self._replica.load(key).record)  # There is no register to copy.
-        return (self._proposer.rewrite if needs_rewrite else self._repair)(key, timeout_ms, placement, now)
+        return (self._proposer.rewrite if needs_rewrite else self._repair)(key, timeout_ms)
 
-    def pending_reason(self, key: bytes, now: Now) -> str:
+    def pending_reason(self, key: bytes) -> str:
         """Return a human-readable reason why the deleted or expired record under `key` has not been purged yet."""
         partition = partition_of_storage_key(key)
         if partition in self._passes:
@@ -169,38 +169,38 @@ class Reaper(Service):
         sweep = self._schedule.of(partition)
         if sweep is None:
             return "not scanned yet"
-        seconds = max(0, max(sweep.due_ms, self._scan_at_ms) - now.monotonic_ms + 999) // 1000
+        seconds = max(0, max(sweep.due_ms, self._scan_at_ms) - self._step.now_ms + 999) // 1000
         return f"{sweep.reason}{'; ' if sweep.reason else ''}next pass in {seconds} s"
 
-    def on_message(self, sender: NodeId, message: PassMessage, placement: Placement, now: Now) -> list[Effect]:
+    def on_message(self, sender: NodeId, message: PassMessage) -> list[Effect]:
         """Handle a tombstone GC message: another node's request, or a response to this node's."""
-        effects = self._handlers[type(message)](sender, message, placement, now)
+        effects = self._handlers[type(message)](sender, message)
         self._set_timer()
         return effects
 
-    def _on_ask(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
-        events = self._on_peer_round(sender, message.partition, message.round, placement)
-        response = self._participant.confirm(sender, message, placement, now)
+    def _on_ask(self, sender: NodeId, message: ReapAsk) -> list[Effect]:
+        events = self._on_peer_round(sender, message.partition, message.round)
+        response = self._participant.confirm(sender, message)
         if not response or self._schedule.of(message.partition) is None:
             return events + response
         self.backlog.on_swept(message.partition)
-        self.backlog.on_sweep(message.partition, placement, now.monotonic_ms)
-        if not self.backlog.is_overlooked(message, placement, now.monotonic_ms):
-            sweep = self._schedule.postpone(message.partition, placement, now.monotonic_ms)
-            sweep.reason = f"{placement.name_of(sender)} is leading a reaping pass"
+        self.backlog.on_sweep(message.partition)
+        if not self.backlog.is_overlooked(message):
+            sweep = self._schedule.postpone(message.partition, self._placement, self._step.now_ms)
+            sweep.reason = f"{self._placement.name_of(sender)} is leading a reaping pass"
         return events + response
 
-    def _on_held(self, sender: NodeId, message: ReapHeld, placement: Placement, now: Now) -> list[Effect]:
-        events = self._on_peer_round(sender, message.partition, message.round, placement)
-        return events + self._on_response(sender, message, placement, now)
+    def _on_held(self, sender: NodeId, message: ReapHeld) -> list[Effect]:
+        events = self._on_peer_round(sender, message.partition, message.round)
+        return events + self._on_response(sender, message)
 
-    def _on_response(self, sender: NodeId, message: PassResponse, placement: Placement, now: Now) -> list[Effect]:
+    def _on_response(self, sender: NodeId, message: PassResponse) -> list[Effect]:
         current = self._passes.get(message.partition)
-        return self._resume(current, placement, now, (sender, message)) if current else []
+        return self._resume(current, (sender, message)) if current else []
 
-    def _on_reap(self, sender: NodeId, message: Reap, placement: Placement, now: Now) -> list[Effect]:
-        self._stripper.on_reaped(now.monotonic_ms)
-        effects = self._participant.reap(sender, message, placement, now)
+    def _on_reap(self, sender: NodeId, message: Reap) -> list[Effect]:
+        self._stripper.on_reaped()
+        effects = self._participant.reap(sender, message)
         self.backlog.on_swept(message.partition)
         return effects
 
@@ -208,14 +208,14 @@ class Reaper(Service):
     def _is_full(self) -> bool:
         return len(self._passes) >= PASSES_MAX
 
-    def _begin_pass(self, partition: int, work: Work, placement: Placement, now: Now) -> list[Effect]:
+    def _begin_pass(self, partition: int, work: Work) -> list[Effect]:
         """Start purging the partition's next deleted or expired records, unless there are none or GC is blocked."""
-        sweep = self._schedule.postpone(partition, placement, now.monotonic_ms)
+        sweep = self._schedule.postpone(partition, self._placement, self._step.now_ms)
         if partition in self._passes:
             return []
-        obstacle = find_obstacle(self._replica, partition, placement)
+        obstacle = find_obstacle(self._replica, partition, self._placement)
         if obstacle or not sweep.after:
-            self.backlog.on_sweep(partition, placement, now.monotonic_ms)
+            self.backlog.on_sweep(partition)
         if obstacle:
             self.backlog.on_attempt(partition, obstacle)
             sweep.reason = obstacle
@@ -223,11 +223,11 @@ class Reaper(Service):
             return []
         sweep.reason = ""
         earlier_rewrites = len(work.rewrites)
-        items = dead_records(self._replica, partition, sweep, work, placement, self._limits.receipt_ms)
-        items += tuple((prefix, 0) for prefix in self.purge.prefixes_to_seal(partition, placement))
-        rewrites = work.rewrites[earlier_rewrites:] if self._proposer.is_preferred(partition, placement) else []
+        items = dead_records(self._replica, partition, sweep, work, self._placement, self._limits.receipt_ms)
+        items += tuple((prefix, 0) for prefix in self.purge.prefixes_to_seal(partition))
+        rewrites = work.rewrites[earlier_rewrites:] if self._proposer.is_preferred(partition) else []
         if not items and not rewrites:
-            self._reschedule(partition, placement, now.monotonic_ms, is_complete=not sweep.after)
+            self._reschedule(partition, is_complete=not sweep.after)
             return []
         self._number += 1
         self._counters["reap.passes"] += 1
@@ -235,7 +235,6 @@ class Reaper(Service):
             self._context,
             partition,
             items,
-            placement,
             number=self._number,
             rewrites=rewrites,
             proposer=self._proposer,
@@ -245,20 +244,21 @@ class Reaper(Service):
             heal=self._heal,
         )
         self._passes[partition] = current
-        return self._resume(current, placement, now)
+        return self._resume(current)
 
-    def _resume(self, current: ReapingPass, placement: Placement, now: Now, wake_up: WakeUp = None) -> list[Effect]:
-        effects = current.resume(placement, now, wake_up)
+    def _resume(self, current: ReapingPass, wake_up: WakeUp = None) -> list[Effect]:
+        effects = current.resume(wake_up)
         if current.has_ended:
-            self._end(current, placement, now.monotonic_ms)
+            self._end(current)
         return effects
 
-    def _end(self, current: ReapingPass, placement: Placement, now_ms: int) -> None:
+    def _end(self, current: ReapingPass) -> None:
         del self._passes[current.partition]
         if current.failure:
             self._counters["reap.blocked"] += 1
-        busy_ms = now_ms - current.began_ms - ROUND_TRIPS * self._round_trips.distance_ms(placement.layout_members)
-        self._pace.rest_until(now_ms + min(PAUSE_MS_MAX, 2 * busy_ms))
+        network_ms = ROUND_TRIPS * self._round_trips.distance_ms(self._placement.layout_members)
+        busy_ms = self._step.now_ms - current.began_ms - network_ms
+        self._pace.rest_until(self._step.now_ms + min(PAUSE_MS_MAX, 2 * busy_ms))
         sweep = self._schedule.of(current.partition)
         if sweep is not None:
             sweep.reason = current.failure or current.remark
@@ -266,9 +266,9 @@ class Reaper(Service):
             if sweep.failed:
                 sweep.after = b""
             self.backlog.on_attempt(current.partition, sweep.reason)
-            self._reschedule(current.partition, placement, now_ms, is_complete=not (sweep.failed or sweep.after))
+            self._reschedule(current.partition, is_complete=not (sweep.failed or sweep.after))
 
-    def _reschedule(self, partition: int, placement: Placement, now_ms: int, *, is_complete: bool) -> None:
+    def _reschedule(self, partition: int, *, is_complete: bool) -> None:
         if is_complete:
             self.backlog.on_swept(partition)
-        self._schedule.reschedule(partition, placement, now_ms, self._clock.safe_wall_ms)
+        self._schedule.reschedule(partition, self._placement, self._step.now_ms, self._clock.safe_wall_ms)

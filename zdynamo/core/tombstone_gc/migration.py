@@ -8,7 +8,6 @@ from zdynamo.core.background.slices import Slice
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Now
 from zdynamo.core.replica.tombstones import Entry
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.job import Job
@@ -25,13 +24,13 @@ class IndexMigration(Job):
         self._index = context.replica.tombstones
         self._after = b""  # The position of the last entry moved. Partitions are visited in ascending order.
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if not placement.forming:  # A node may still abandon a forming cluster for one at a lower level.
             self._index.is_by_time |= placement.level >= TIME_INDEX_LEVEL
         if self._index.is_by_time and self._index.by_key:
-            self.wake(now)
+            self.wake()
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         return {"tombstones.migrating": len(self._index.by_key) if self._index.is_by_time else 0}
 
     async def run(self) -> None:

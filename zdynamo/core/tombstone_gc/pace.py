@@ -87,12 +87,12 @@ class Pace(Service):
         """Delay the next step until this monotonic time, unless work is owed sooner."""
         self._rest_until_ms = max(self._rest_until_ms, until_ms)
 
-    def delay_ms(self, now_ms: int, *, is_throttled: bool = True) -> int:
+    def delay_ms(self, *, is_throttled: bool = True) -> int:
         """Return how long to wait before calling again, or 0 if the next step may begin."""
         if self.owed_keys:
             return 0
-        pause_ms = self._account.pause_ms(now_ms) if is_throttled and self._credit <= 0 else 0
-        return min(max(pause_ms, self._rest_until_ms - now_ms), RETRY_MS_MAX)
+        pause_ms = self._account.pause_ms(self._step.now_ms) if is_throttled and self._credit <= 0 else 0
+        return min(max(pause_ms, self._rest_until_ms - self._step.now_ms), RETRY_MS_MAX)
 
     def charge(self, work: Work, *, voters: int) -> None:
         """Charge a step, each of whose rewrites involves `voters` nodes."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import xxhash
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
@@ -49,15 +49,15 @@ class Participant(Service):
         self._purge = purge
         self._passes: dict[NodeId, dict[int, Confirmation]] = {}  # By leader and partition, oldest first.
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         placement.drop_former_members(self._passes)
 
-    def confirm(self, sender: NodeId, message: ReapAsk, placement: Placement, now: Now) -> list[Effect]:
+    def confirm(self, sender: NodeId, message: ReapAsk) -> list[Effect]:
         number, items = message.partition, message.items
-        if not may_lead(sender, number, placement) or len(items) > KEYS_MAX:
+        if not may_lead(sender, number, self._placement) or len(items) > KEYS_MAX:
             return []
         partition = self._replica.partitions[number]
-        if message.layout != placement.layout:
+        if message.layout != self._placement.layout:
             return [Send(sender, ReapHeld(message.request, number, partition.round, OTHER_LAYOUT, ()))]
         blocked = STALE if partition.round + 1 < message.round else "" if partition.is_settled else RECOVERING
         differs: tuple[int, ...] = ()
@@ -68,39 +68,40 @@ class Participant(Service):
             if len(passes) > PASSES_MAX:
                 del passes[next(iter(passes))]
             self._store.prefetch(key for key, _ in items)
-            is_owner = placement.me in placement.writers[number]
+            is_owner = self._placement.me in self._placement.writers[number]
             can_confirm = partial(self._can_confirm, number, is_owner)
-            uncommitted = self.uncommitted(number, items, placement) if is_owner else ()
+            uncommitted = self.uncommitted(number, items) if is_owner else ()
             differs = tuple(at for at, item in enumerate(items) if at in uncommitted or not can_confirm(item))
         return [Send(sender, ReapHeld(message.request, number, partition.round, blocked, differs))]
 
-    def uncommitted(self, number: int, items: tuple[Item, ...], placement: Placement) -> set[int]:
+    def uncommitted(self, number: int, items: tuple[Item, ...]) -> set[int]:
         """Return the indexes of the registers that must be rewritten before this owner can confirm them."""
         if not self._buckets.register_buckets:
             return set()
         records = (self._replica.fetch(key) if is_in_partition(number, key) else b"" for key, _ in items)
         registers, can_reap = map(decode_register, records), self._replica.votes.can_reap
+        placement = self._placement
         return {index for index, each in enumerate(registers) if each.stamp and not can_reap(number, each, placement)}
 
-    def begin_round(self, sender: NodeId, message: BeginRound, placement: Placement, now: Now) -> list[Effect]:
+    def begin_round(self, sender: NodeId, message: BeginRound) -> list[Effect]:
         number = message.partition
-        if not may_lead(sender, number, placement):
+        if not may_lead(sender, number, self._placement):
             return []
         partition = self._replica.partitions[number]
-        blocked = self._blocked_reason(sender, message, placement)
+        blocked = self._blocked_reason(sender, message)
         if not blocked and partition.round + 1 < message.round:
             blocked = STALE
         if not blocked:
             partition.begin_round(message.round)
         return [Send(sender, RoundBegun(message.request, number, partition.round, blocked))]
 
-    def reap(self, sender: NodeId, message: Reap, placement: Placement, now: Now) -> list[Effect]:
+    def reap(self, sender: NodeId, message: Reap) -> list[Effect]:
         number, items = message.partition, message.items
-        if not may_lead(sender, number, placement) or len(items) > KEYS_MAX:
+        if not may_lead(sender, number, self._placement) or len(items) > KEYS_MAX:
             return []
         kept = tuple(range(len(items)))
         begun = self._replica.partitions[number].round >= message.round
-        if begun and not self._blocked_reason(sender, message, placement):
+        if begun and not self._blocked_reason(sender, message):
             kept = self.remove(number, items)
         return [Send(sender, Reaped(message.request, number, kept))]
 
@@ -129,10 +130,10 @@ class Participant(Service):
         at_ms = self._clock.safe_wall_ms if self._clock.is_trusted else 0
         return self._replica.is_dead(key, decode_stored(encoded), at_ms=at_ms)
 
-    def _blocked_reason(self, sender: NodeId, message: BeginRound | Reap, placement: Placement) -> str:
+    def _blocked_reason(self, sender: NodeId, message: BeginRound | Reap) -> str:
         number = message.partition
         passes, partition = self._passes.get(sender, {}), self._replica.partitions[number]
-        if message.layout != placement.layout:
+        if message.layout != self._placement.layout:
             return OTHER_LAYOUT
         if self._replica.is_cleanup_paused:
             return BACKED_UP

@@ -20,7 +20,6 @@ from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.batch import Batch
-from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.placement import Placement
@@ -47,32 +46,33 @@ class Progress(Struct):
 class Purge(Job):
     """Purges one bucket at a time in throttled slices, and tracks the partitions to seal."""
 
-    def __init__(self, context: NodeContext, begin_passes: Callable[[Iterable[int], Now], None]) -> None:
+    def __init__(self, context: NodeContext, begin_passes: Callable[[Iterable[int]], None]) -> None:
         super().__init__(context)
         self._begin_passes = begin_passes
         self._drops: dict[BucketDrop, Progress] = {}  # A later drop of the same name starts over.
         self._seal_at_ms = 0
         self.has_newest_layout = True  # False while the layout is older than one that the store has used.
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if placement.level >= DROP_LEVEL:
-            self.has_newest_layout = self._record_layout(placement)
+            self.has_newest_layout = self._record_layout()
             drops = placement.view.layout.drops if self.has_newest_layout else ()
             self._drops = {drop: self._drops.get(drop) or Progress() for drop in drops}
         if self._drops:
-            self.wake(now)
+            self.wake()
 
     def progress(self, bucket: str) -> Progress:
         return next((progress for drop, progress in self._drops.items() if drop.name == bucket), Progress())
 
-    def unsealed(self, bucket: str, placement: Placement) -> list[int]:
+    def unsealed(self, bucket: str) -> list[int]:
         """Return the partitions that this node has yet to seal."""
         sealed = self.progress(bucket).sealed
-        return [at for at, owners in enumerate(placement.writers) if owners[0] == placement.me and at not in sealed]
+        me = self._placement.me
+        return [at for at, owners in enumerate(self._placement.writers) if owners[0] == me and at not in sealed]
 
-    def prefixes_to_seal(self, partition: int, placement: Placement) -> list[bytes]:
+    def prefixes_to_seal(self, partition: int) -> list[bytes]:
         """Return the key prefixes that this node adds to its next pass over a partition."""
-        if placement.writers[partition][0] != placement.me:
+        if self._placement.writers[partition][0] != self._placement.me:
             return []
         return [
             bucket_range(partition, drop.name.encode())[0]
@@ -87,12 +87,13 @@ class Purge(Job):
     def on_sealed(self, prefix: bytes) -> None:
         self.progress(split_storage_key(prefix)[1].decode()).sealed.add(partition_of_storage_key(prefix))
 
-    def _record_layout(self, placement: Placement) -> bool:
+    def _record_layout(self) -> bool:
         """Stage the layout's number. Return False if the store has been used under a later layout.
 
         A node restarts with an earlier layout if it could not save the later one. A drop in that layout may have
         completed, and the store may contain the records of a new bucket with the same name.
         """
+        placement = self._placement
         saved = self._store.get(NEWEST_LAYOUT_KEY)
         cluster, number = msgpack.decode(saved, type=tuple[str, int]) if saved else ("", 0)
         if cluster == placement.view.cluster and number >= placement.layout:
@@ -103,25 +104,25 @@ class Purge(Job):
     async def run(self) -> None:
         """Purge slices, and seal the purged partitions, until the layout lists no drop."""
         while self._drops:
-            now_ms = self.now.monotonic_ms
+            now_ms = self._step.now_ms
             drop = self._next_to_purge()
             if drop and not self._account.pause_ms(now_ms):
                 self._purge_slice(drop.name.encode(), self._drops[drop])
             if now_ms >= self._seal_at_ms or not drop:
                 self._seal_at_ms = now_ms + RETRY_MS
-                self._seal_purged(self.placement)
+                self._seal_purged()
             pause_ms = max(PAUSE_MS, self._account.pause_ms(now_ms)) if drop else RETRY_MS
             await self.sleep(min(pause_ms, RETRY_MS))  # Sealing does not wait for the throttle.
 
     def _next_to_purge(self) -> BucketDrop | None:
-        unpurged = (drop for drop, progress in self._drops.items() if progress.purged < self.placement.partitions)
+        unpurged = (drop for drop, progress in self._drops.items() if progress.purged < self._placement.partitions)
         return next((drop for drop in unpurged if self._can_purge(drop.name)), None)
 
-    def _seal_purged(self, placement: Placement) -> None:
+    def _seal_purged(self) -> None:
         """Request a reaping pass over each partition that this node can seal, unless a member is down."""
-        if not placement.names_of_down(placement.layout_members):
-            partitions = range(placement.partitions)
-            self._begin_passes((each for each in partitions if self.prefixes_to_seal(each, placement)), self.now)
+        if not self._placement.names_of_down(self._placement.layout_members):
+            partitions = range(self._placement.partitions)
+            self._begin_passes(each for each in partitions if self.prefixes_to_seal(each))
 
     def _can_purge(self, bucket: str) -> bool:
         """Return False while the disk is full, or while a request that was admitted earlier could stage a record."""
@@ -131,7 +132,7 @@ class Purge(Job):
 
     def _purge_slice(self, bucket: bytes, progress: Progress) -> None:
         batch: Slice[tuple[bytes, bytes]] = Slice()
-        while progress.purged < self.placement.partitions and batch.records < SLICE_RECORDS:
+        while progress.purged < self._placement.partitions and batch.records < SLICE_RECORDS:
             start, end = bucket_range(progress.purged, bucket)
             for key, stored in batch.limit(self._store.scan(progress.after or start, end)):
                 self._remove(key, stored)

@@ -20,7 +20,7 @@ import xxhash
 
 from zdynamo.core.background.throttle import Account
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.task import Task, TaskFailed
@@ -31,7 +31,7 @@ from zdynamo.keyspace import is_bucket_prefix
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
-Heal = Callable[[bytes, int, Placement, Now], list[Effect]]  # Synchronizes all owners of a key, within a timeout.
+Heal = Callable[[bytes, int], list[Effect]]  # Synchronizes all owners of a key, within a timeout.
 Items = tuple[Item, ...]
 PassResponse = ReapHeld | RoundBegun | Reaped
 
@@ -47,7 +47,6 @@ class ReapingPass(Task):
         context: NodeContext,
         partition: int,
         items: Items,
-        placement: Placement,
         *,
         number: int,
         rewrites: list[bytes],
@@ -58,16 +57,16 @@ class ReapingPass(Task):
         heal: Heal,
     ) -> None:
         """Create a pass whose requests all have this `number`. The caller rewrites the registers in `rewrites`."""
-        super().__init__(Account(context.throttle), context.response_times)
+        super().__init__(context.step, Account(context.throttle), context.response_times)
         self.partition = partition
-        self.began_ms = context.pending.now_ms
+        self.began_ms = context.step.now_ms
         self.remark = ""  # Why records remain although the pass did not fail.
         self._items = items
         self._rewrites = rewrites
         self._proposer = proposer
         self._number = number
-        self._layout = placement.layout  # The pass fails if the layout changes.
-        self._owners = placement.writers[partition]
+        self._layout = context.step.placement.layout  # The pass fails if the layout changes.
+        self._owners = context.step.placement.writers[partition]
         self._context = context
         self._replica = context.replica
         self._participant = participant
@@ -101,10 +100,10 @@ class ReapingPass(Task):
 
     async def _confirm(self, items: Items) -> tuple[Items, dict[NodeId, int]]:
         """Phase 1. Return the items that every member confirms, and each member's round. Repair the other items."""
-        me = self.placement.me
+        me = self._placement.me
         rounds = {me: self._replica.partitions[self.partition].round}
-        unconfirmed = self._participant.uncommitted(self.partition, items, self.placement)
-        others = [node for node in self.placement.layout_members if node != me]
+        unconfirmed = self._participant.uncommitted(self.partition, items)
+        others = [node for node in self._placement.layout_members if node != me]
         request = ReapAsk(self._number, self.partition, self._layout, rounds[me], items)
         responses = await self.ask_all(others, request, ReapHeld, self._accept)
         for node, held in responses.items():
@@ -113,7 +112,7 @@ class ReapingPass(Task):
         timeout_ms = heal_timeout_ms(self._context, self._owners)
         for index, (key, _) in enumerate(items):
             if index in unconfirmed and not is_bucket_prefix(key):
-                self.effects += self._heal(key, timeout_ms, self.placement, self.now)
+                self.effects += self._heal(key, timeout_ms)
         return _without(items, unconfirmed), rounds
 
     def _check_none_is_behind(self, rounds: dict[NodeId, int]) -> None:
@@ -122,12 +121,12 @@ class ReapingPass(Task):
         behind = sorted(node for node, round in rounds.items() if round + 1 < highest)
         if behind:  # The leader's own round may have been too low to show these nodes that they are stale.
             probe = ReapAsk(self._number, self.partition, self._layout, highest, items=())
-            self.effects += [Send(node, probe) for node in behind if node != self.placement.me]
-            raise TaskFailed(f"{self.placement.names(behind)} is behind the others")
+            self.effects += [Send(node, probe) for node in behind if node != self._placement.me]
+            raise TaskFailed(f"{self._placement.names(behind)} is behind the others")
 
     async def _advance_rounds(self, rounds: dict[NodeId, int], target: int) -> None:
         """Phase 2. Advance all members to `target`. Each persists a round before any starts the next."""
-        me = self.placement.me
+        me = self._placement.me
         while True:
             local = self._replica.partitions[self.partition]
             rounds[me] = local.round
@@ -148,12 +147,12 @@ class ReapingPass(Task):
         records = tuple(item for item in items if not is_bucket_prefix(item[0]))
         if not records:
             return
-        owners = [node for node in self._owners if node != self.placement.me]
+        owners = [node for node in self._owners if node != self._placement.me]
         request = Reap(self._number, self.partition, self._layout, round, records)
         responses = await self.ask_all(owners, request, Reaped, self._accept)
         removed = _without(records, {index for reaped in responses.values() for index in reaped.kept})
         self._participant.remove(self.partition, removed)
-        self._stripper.on_reaped(self.now.monotonic_ms)
+        self._stripper.on_reaped()
         if len(removed) < len(records):
             self.remark = f"{len(records) - len(removed)} records changed during the pass"
 
@@ -165,8 +164,8 @@ class ReapingPass(Task):
         return True
 
     def _check_unobstructed(self) -> None:
-        obstacle = find_obstacle(self._replica, self.partition, self.placement)
-        if obstacle or self.placement.layout != self._layout:
+        obstacle = find_obstacle(self._replica, self.partition, self._placement)
+        if obstacle or self._placement.layout != self._layout:
             raise TaskFailed(obstacle or "the layout changed")
 
     def _has_begun(self, round: int, peer: NodeId, response: RoundBegun) -> bool:

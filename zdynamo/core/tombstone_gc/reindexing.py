@@ -7,7 +7,6 @@ from zdynamo.core.background.slices import Slice
 from zdynamo.core.background.throttle import RECORD_BYTES
 from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.ring.placement import Placement
@@ -28,11 +27,11 @@ class Reindexing(Job):
         """The `lww` buckets that await no scan."""
         return self._lww.difference(self._cursors)
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         lww = self._buckets.lww_names
         if before is not None and (changed := sorted(lww - self._lww)):
             self._cursors |= dict.fromkeys(changed, (0, b""))
-            self.wake(now)
+            self.wake()
         self._lww = lww
 
     async def run(self) -> None:
@@ -55,7 +54,7 @@ class Reindexing(Job):
         self._account.spend(batch.bytes)
         if batch.resume_at is not None:
             self._cursors[bucket] = partition, batch.resume_at[0]
-        elif partition + 1 < self.placement.partitions:
+        elif partition + 1 < self._placement.partitions:
             self._cursors[bucket] = partition + 1, b""
         else:
             del self._cursors[bucket]

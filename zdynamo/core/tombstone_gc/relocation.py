@@ -19,7 +19,6 @@ from zdynamo.core.background.slices import SLICE_RECORDS, Slice
 from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.background.timing import PAUSE_MS
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Now
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, load_state
 from zdynamo.core.tasks.job import Job
@@ -38,7 +37,7 @@ class _SavedGrouping(Struct, array_like=True):
 class Relocation(Job):
     """Scans each bucket whose grouping has changed, in throttled slices. After a restart, the scan starts over."""
 
-    def __init__(self, context: NodeContext, purge: Purge, verify_rounds: Callable[[Placement, Now], bool]) -> None:
+    def __init__(self, context: NodeContext, purge: Purge, verify_rounds: Callable[[], bool]) -> None:
         super().__init__(context)
         self._verify_rounds = verify_rounds  # See `HintEligibility`.
         self._purge = purge
@@ -47,7 +46,7 @@ class Relocation(Job):
         self._next_key = b""
         self._obstacle = ""
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if changed := placement.grouped.symmetric_difference(self._saved.grouped):
             self._saved.grouped = sorted(placement.grouped)
             if self._store.has_records() or self._partitions.stale_count:
@@ -55,9 +54,9 @@ class Relocation(Job):
             self._save_and_rewind()
         if self._saved.unchecked:
             self._replica.is_relocating = True
-            self.wake(now)
+            self.wake()
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         if self._obstacle:
             yield f"the check of bucket {self._saved.unchecked[0].decode()!r} for misplaced records {self._obstacle}"
 
@@ -66,7 +65,7 @@ class Relocation(Job):
         while self._saved.unchecked:
             await self.wait_for_throttle()
             self._obstacle = self._find_obstacle() or self._scan_slice(bucket=self._saved.unchecked[0])
-            if self._partition == self.placement.partitions:
+            if self._partition == self._placement.partitions:
                 del self._saved.unchecked[0]
                 self._save_and_rewind()
             await self.sleep(RETRY_MS if self._obstacle else PAUSE_MS)
@@ -82,10 +81,10 @@ class Relocation(Job):
     def _scan_slice(self, bucket: bytes) -> str:
         """Move the misplaced records of one slice. Return the reason if a record must wait, or else ""."""
         batch: Slice[tuple[bytes, bytes]] = Slice()
-        while self._partition < self.placement.partitions and batch.records < SLICE_RECORDS:
+        while self._partition < self._placement.partitions and batch.records < SLICE_RECORDS:
             start, end = bucket_range(self._partition, bucket)
             for key, stored in batch.limit(self._store.scan(self._next_key or start, end)):
-                if self.placement.is_misplaced(key) and (obstacle := self._move(key, stored)):
+                if self._placement.is_misplaced(key) and (obstacle := self._move(key, stored)):
                     return obstacle
                 self._next_key = key + b"\0"
                 batch.bytes += len(stored)
@@ -99,9 +98,9 @@ class Relocation(Job):
 
     def _move(self, misplaced: bytes, stored: bytes) -> str:
         """Merge a record into the copy under its correct key, with hints. Return the reason if it must wait."""
-        placement = self.placement
+        placement = self._placement
         hints = self._replica.hints
-        if not self._verify_rounds(placement, self.now):
+        if not self._verify_rounds():
             return "waits for an owner of each partition"
         _, bucket, name = split_storage_key(misplaced)
         key = storage_key(bucket, name, placement.partitions, placement.grouped)

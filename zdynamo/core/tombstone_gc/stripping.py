@@ -11,11 +11,10 @@ Only consensus may change a register, so the partition's proposer rewrites an ex
 from typing import Protocol
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now
+from zdynamo.core.events import Effect
 from zdynamo.core.records.record import strip_expired
 from zdynamo.core.records.register import header_in
 from zdynamo.core.replica.tombstones import Entry
-from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.tombstone_gc.pace import Pace, Work
 from zdynamo.core.tombstone_gc.schedule import STEP_INTERVAL_MS, prefetched
@@ -35,11 +34,11 @@ class Rewriter(Protocol):
     @property
     def rewrites_available(self) -> int: ...
 
-    def is_preferred(self, partition: int, placement: Placement) -> bool: ...
+    def is_preferred(self, partition: int) -> bool: ...
 
     def is_rewriting(self, key: bytes) -> bool: ...
 
-    def rewrite(self, key: bytes, timeout_ms: int, placement: Placement, now: Now) -> list[Effect]: ...
+    def rewrite(self, key: bytes, timeout_ms: int) -> list[Effect]: ...
 
 
 class Stripper(Service):
@@ -64,39 +63,40 @@ class Stripper(Service):
         has_revisits = self._revisits and not self._replica.tombstones.is_empty
         return self._step_at_ms if self._is_enabled and (self._expiring or self._remaining or has_revisits) else NEVER
 
-    def on_view_changed(self, placement: Placement) -> None:
-        self._is_enabled = placement.level >= STRIPPING_LEVEL
-        self._pace.assign(range(placement.partitions), copies=1)
+    def on_view_changed(self) -> None:
+        self._is_enabled = self._placement.level >= STRIPPING_LEVEL
+        self._pace.assign(range(self._placement.partitions), copies=1)
 
-    def on_reaped(self, now_ms: int) -> None:
+    def on_reaped(self) -> None:
         """Leave a recent backlog to reaping. Stripping would double the work, and disturb its passes."""
-        self._reaping_until_ms = now_ms + OVERDUE_MS
+        self._reaping_until_ms = self._step.now_ms + OVERDUE_MS
 
-    def step(self, placement: Placement, now_ms: int) -> list[bytes]:
+    def step(self) -> list[bytes]:
         """Drop one batch of expired value bodies, and return the storage keys of the registers to rewrite.
 
         Do nothing if no majority confirms the clock or the disk is full.
         """
+        now_ms = self._step.now_ms
         replica = self._replica
         # All nodes sweep at the same wall time with the same cutoff, so anti-entropy rarely sees their copies differ.
         phase_ms = replica.clock.safe_wall_ms % SWEEP_MS
         self._step_at_ms = now_ms + SWEEP_MS - phase_ms
         if not replica.clock.is_confirmed or replica.store.disk_space == "none":
             return []
-        is_urgent = placement.down or replica.store.disk_space == "little"
+        is_urgent = self._placement.down or replica.store.disk_space == "little"
         overdue_ms = BACKLOG_MS if now_ms < self._reaping_until_ms else OVERDUE_MS
         cutoff_ms = replica.clock.safe_wall_ms - phase_ms - (0 if is_urgent else overdue_ms)
-        self._remaining = self._remaining or self._begin_sweep(cutoff_ms, placement)
+        self._remaining = self._remaining or self._begin_sweep(cutoff_ms)
         if not self._remaining:
             return []
         self._pace.earn(has_work=True)
-        if delay_ms := self._pace.delay_ms(now_ms, is_throttled=replica.store.disk_space == "enough"):
+        if delay_ms := self._pace.delay_ms(is_throttled=replica.store.disk_space == "enough"):
             self._step_at_ms = now_ms + delay_ms
             return []
         work = Work(owed_keys=self._pace.owed_keys, rewrites_max=self._proposer.rewrites_available)
         while self._remaining and not work.is_at_limit:
-            self._sweep(self._remaining[-1], cutoff_ms, work, placement)
-        self._pace.charge(work, voters=placement.view.constants.n)
+            self._sweep(self._remaining[-1], cutoff_ms, work)
+        self._pace.charge(work, voters=self._placement.view.constants.n)
         self._pace.earn(has_work=bool(self._remaining))
         if self._remaining:
             keys = work.keys + len(work.rewrites)
@@ -105,18 +105,18 @@ class Stripper(Service):
             self._step_at_ms = now_ms + STEP_INTERVAL_MS
         return work.rewrites
 
-    def _begin_sweep(self, cutoff_ms: int, placement: Placement) -> list[int]:
+    def _begin_sweep(self, cutoff_ms: int) -> list[int]:
         """Return the partitions to visit, including those where a rewrite may have failed or has become possible."""
-        for partition in [each for each in self._revisits if self._proposer.is_preferred(each, placement)]:
+        for partition in [each for each in self._revisits if self._proposer.is_preferred(each)]:
             _lower(self._expiring, partition, self._revisits.pop(partition))
         return sorted(partition for partition, ends_ms in self._expiring.items() if ends_ms <= cutoff_ms)
 
-    def _sweep(self, partition: int, cutoff_ms: int, work: Work, placement: Placement) -> None:
+    def _sweep(self, partition: int, cutoff_ms: int, work: Work) -> None:
         """Continue through a partition's entries until they end or the step has done enough work."""
         if not self._after:
             self._since_ms = max(1, self._expiring.pop(partition, 0))
         work.entries += 1
-        is_proposer = self._buckets.register_buckets and self._proposer.is_preferred(partition, placement)
+        is_proposer = self._buckets.register_buckets and self._proposer.is_preferred(partition)
         entries = self._replica.tombstones.entries(partition, self._after, since_ms=self._since_ms, until_ms=cutoff_ms)
         for entry in prefetched(self._replica, entries, cutoff_ms):
             self._after = entry.position

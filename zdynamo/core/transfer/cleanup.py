@@ -15,7 +15,7 @@ from zdynamo.core.background.throttle import RECORD_BYTES, SCAN_DISCOUNT
 from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, SCAN_PAUSE_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.replica.partitions import Partition
@@ -44,26 +44,26 @@ class PartitionCleanup(PushJob):
     def handlers(self) -> Handlers:
         return {CompareRecords: self.on_compare, RecordsCompared: self._pending.on_response}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Discard all progress if the layout has changed, and start any pending handoff unless it is running."""
         if before is None or before.layout != placement.layout:
             self.cancel("the layout changed")
             self._after.clear()
             self._handed_off.clear()
-        if self._update_remaining(placement, now) and self.has_ended:
-            self.wake(now)
+        if self._update_remaining() and self.has_ended:
+            self.wake()
 
     def leftovers(self) -> list[int]:
         """Return the partitions that this node does not own but may still have records of."""
         return [number for number, partition in self._partitions.items() if partition.left_over]
 
-    def pending_handoffs(self, placement: Placement) -> list[int]:
+    def pending_handoffs(self) -> list[int]:
         """Return the partitions still to hand off because this node leaves them and no new owner replaces it."""
-        return [number for number in placement.relinquished if number not in self._handed_off]
+        return [number for number in self._placement.relinquished if number not in self._handed_off]
 
     async def run(self) -> None:
         """Hand off one partition after another, and then retry those that remain."""
-        while remaining := self._update_remaining(self.placement, self.now):
+        while remaining := self._update_remaining():
             for count, number in enumerate(remaining, start=1):
                 await self._hand_off(self._partitions[number])
                 if count % PAGE_RECORDS == 0:
@@ -76,7 +76,7 @@ class PartitionCleanup(PushJob):
             await self.wait_for_throttle()
             if not partition.is_settled:
                 return
-            owners = self._reachable(_targets(partition.number, self.placement))
+            owners = self._reachable(_targets(partition.number, self._placement))
             after = self._after.get(partition.number, b"")
             digests, last_key = self._read_page(partition, after=after, records_max=PAGE_RECORDS if owners else 1)
             if not last_key:
@@ -86,14 +86,14 @@ class PartitionCleanup(PushJob):
             if digests:
                 hint_count = self._replica.hints.additions[partition.number]
                 comparisons = await self._compare(owners, partition, digests)
-                if any(each.layout != self.placement.layout for each in comparisons.values()):
+                if any(each.layout != self._placement.layout for each in comparisons.values()):
                     await self.sleep(LAYOUT_RETRY_MS)  # The layouts will converge shortly.
                     continue
                 copies = await self._deliver_differing(list(digests), comparisons)
                 if not self._drop_confirmed(partition, digests, copies, hint_count):
                     return
                 self.pages_completed += 1
-                self._update_remaining(self.placement, self.now)
+                self._update_remaining()
             self._after[partition.number] = last_key
             await self.sleep(0 if digests else SCAN_PAUSE_MS)
 
@@ -104,7 +104,7 @@ class PartitionCleanup(PushJob):
 
         `hint_count` is the partition's `Hints.additions` when the page was read. A later hint may change a record.
         """
-        owners = sum(owner in self.placement.members for owner in _targets(partition.number, self.placement))
+        owners = sum(owner in self._placement.members for owner in _targets(partition.number, self._placement))
         confirmed = [key for key in digests if copies[key] >= min(self._buckets.of_key(key).w, max(owners, 1))]
         unchanged = hint_count == self._replica.hints.additions[partition.number]
         must_keep = partition.owned or self._replica.is_cleanup_paused
@@ -127,14 +127,15 @@ class PartitionCleanup(PushJob):
             partition.clear_leftovers()
             partition.mark_shared()
 
-    def _update_remaining(self, placement: Placement, now: Now) -> list[int]:
+    def _update_remaining(self) -> list[int]:
         """Return the partitions to hand off, and record their number for the estimate of the remaining time."""
-        remaining = self.pending_handoffs(placement) + self.leftovers()
-        self._countdown.update(len(remaining), now.monotonic_ms)
+        remaining = self.pending_handoffs() + self.leftovers()
+        self._countdown.update(len(remaining), self._step.now_ms)
         return remaining
 
-    def on_compare(self, sender: NodeId, message: CompareRecords, placement: Placement, now: Now) -> list[Effect]:
+    def on_compare(self, sender: NodeId, message: CompareRecords) -> list[Effect]:
         """As an owner, report which records differ here. Matching records are fsynced before the response."""
+        placement = self._placement
         number = message.partition
         if message.layout != placement.layout:
             return [Send(sender, RecordsCompared(message.request, placement.layout, ()))]
@@ -142,7 +143,7 @@ class PartitionCleanup(PushJob):
             return []
         if placement.me not in placement.writers[number] or len(message.items) > PAGE_RECORDS:
             return []
-        self._losses.on_peer_loss(self._partitions[number], message.loss_at_ms, now)
+        self._losses.on_peer_loss(self._partitions[number], message.loss_at_ms)
         self._store.syncs.require()
         local = self._replica.copies([key for key, _ in message.items])
         is_settled = self._partitions[number].is_settled  # Otherwise the copy may be quarantined later.
@@ -156,16 +157,16 @@ class PartitionCleanup(PushJob):
         self._account.spend(len(message.items) * RECORD_BYTES // SCAN_DISCOUNT)
         return [Send(sender, RecordsCompared(message.request, placement.layout, differs))]
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return the nonzero gauges of partitions that await handoff, and the remaining time."""
         gauges = {
             "partitions.left_over": len(self.leftovers()),
-            "partitions.given_up": len(self.pending_handoffs(placement)),
+            "partitions.given_up": len(self.pending_handoffs()),
         }
         nonzero = {name: count for name, count in gauges.items() if count}
-        return nonzero | self._countdown.statistics(now.monotonic_ms) if nonzero else {}
+        return nonzero | self._countdown.statistics(self._step.now_ms) if nonzero else {}
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Yield an operator notice while records remain in partitions that this node no longer owns."""
         if count := len(self.leftovers()):
             yield f"handing off leftover records of {count} partitions that this node does not own"

@@ -25,7 +25,7 @@ from zdynamo.core.background.throttle import PAUSE_MS_MAX, RECORD_BYTES
 from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS, TIMEOUT_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, LogEvent, Now, Send
+from zdynamo.core.events import Effect, LogEvent, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import decode_stored
@@ -97,7 +97,7 @@ class PartitionTransfers(Service):
     def handlers(self) -> Handlers:
         return {FetchPartition: self.on_fetch, PartitionPage: self.on_page}
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> list[Effect]:
+    def on_view(self, placement: Placement, before: Placement | None) -> list[Effect]:
         """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
         placement.drop_former_members(self._backoff_until_ms)
@@ -106,7 +106,7 @@ class PartitionTransfers(Service):
         if before is None or before.layout != placement.layout:
             self._owned = sum(placement.me in owners for owners in placement.writers)
             self._layout, self._in_flight = placement.layout, {}  # A page of the previous layout is invalid.
-            self._layout_since_ms = now.monotonic_ms
+            self._layout_since_ms = self._step.now_ms
             reason = self._replica.adopt(placement, before)
         self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(view.old_copy):
@@ -115,13 +115,14 @@ class PartitionTransfers(Service):
             self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)
         self._in_flight = {number: sent for number, sent in self._in_flight.items() if not placement.is_down(sent.peer)}
-        self._rebuild_queue(now.monotonic_ms)
+        self._rebuild_queue(self._step.now_ms)
         if not reason:
             return []
         return [LogEvent("partitions.recovering", {"count": self._owned, "reason": reason}, "warning")]
 
-    def on_peer_round(self, sender: NodeId, number: int, round: int, placement: Placement) -> list[Effect]:
+    def on_peer_round(self, sender: NodeId, number: int, round: int) -> list[Effect]:
         """Quarantine the partition as stale if a peer's tombstone GC round is at least two ahead of this node's."""
+        placement = self._placement
         if not 0 <= number < len(placement.writers):
             return []
         partition = self._partitions[number]
@@ -147,11 +148,12 @@ class PartitionTransfers(Service):
         fields: dict[str, object] = {"partition": number, "peer": placement.name_of(sender), "round": round}
         return [LogEvent("partition.quarantined", fields, "warning")]
 
-    def on_fetch(self, sender: NodeId, message: FetchPartition, placement: Placement, now: Now) -> list[Effect]:
+    def on_fetch(self, sender: NodeId, message: FetchPartition) -> list[Effect]:
         """Respond to a peer's page request."""
+        placement = self._placement
         if not 0 <= message.partition < len(placement.readers):
             return []
-        effects = self.on_peer_round(sender, message.partition, message.round, placement)
+        effects = self.on_peer_round(sender, message.partition, message.round)
         if message.layout != placement.layout:
             return [*effects, Send(sender, empty_page(message, placement))]
         partition = self._partitions[message.partition]
@@ -161,9 +163,9 @@ class PartitionTransfers(Service):
         page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle.transfers)
         if page is None:
             return effects
-        return [*effects, Send(sender, replace(page, rest_ms=self._throttle.transfers.pause_ms(now.monotonic_ms)))]
+        return [*effects, Send(sender, replace(page, rest_ms=self._throttle.transfers.pause_ms(self._step.now_ms)))]
 
-    def on_page(self, sender: NodeId, message: PartitionPage, placement: Placement, now: Now) -> list[Effect]:
+    def on_page(self, sender: NodeId, message: PartitionPage) -> list[Effect]:
         """Merge a page from a peer and request the next page."""
         sent, number = self._in_flight.get(message.partition), message.partition
         if sent is None or (sent.peer, sent.number) != (sender, message.request):
@@ -171,46 +173,47 @@ class PartitionTransfers(Service):
         if message.round > ROUND_MAX:
             return []  # The request times out and is retried.
         del self._in_flight[number]
-        self._paused_until_ms = max(self._paused_until_ms, now.monotonic_ms + min(message.rest_ms, PAUSE_MS_MAX))
-        if message.layout != placement.layout:
-            self._back_off(sender, now, LAYOUT_RETRY_MS)
-            if now.monotonic_ms < self._layout_since_ms + RETRY_MS:  # Wait for this source while the layout spreads.
+        self._paused_until_ms = max(self._paused_until_ms, self._step.now_ms + min(message.rest_ms, PAUSE_MS_MAX))
+        if message.layout != self._placement.layout:
+            self._back_off(sender, LAYOUT_RETRY_MS)
+            if self._step.now_ms < self._layout_since_ms + RETRY_MS:  # Wait for this source while the layout spreads.
                 self._paused_until_ms = max(self._paused_until_ms, self._backoff_until_ms[sender])
-            return self._advance(placement, now)
-        effects = self.on_peer_round(sender, number, message.round, placement)
+            return self._advance()
+        effects = self.on_peer_round(sender, number, message.round)
         partition = self._partitions[number]
         if partition.state in ("comparing", "quarantined"):
             partition.begin_round(message.round)
-            self._losses.on_peer_loss(partition, message.loss_at_ms, now)
-            should_pause, events = self._merger.merge(sender, message, partition, placement)
+            self._losses.on_peer_loss(partition, message.loss_at_ms)
+            should_pause, events = self._merger.merge(sender, message, partition)
             effects += events
             if should_pause:
-                self._back_off(sender, now)
+                self._back_off(sender)
                 if message.last or self._store.disk_space == "little":
                     self._requeue(partition)  # A partition that cannot complete must not block the others.
-        return effects + self._advance(placement, now)
+        return effects + self._advance()
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return the remaining time, and count the partitions that serve reads while they recover from a power cut."""
         if not self._queue:
             return {}
-        reached = {node for node in placement.members.keys() - placement.down if self._has_handshake(node)}
-        reached.add(placement.me)
+        reached = {node for node in self._placement.members.keys() - self._placement.down if self._has_handshake(node)}
+        reached.add(self._placement.me)
         readable = (
             each.state == "comparing"
             and each.reason == POWER_CUT
-            and reached.issuperset(placement.readers[each.number])
+            and reached.issuperset(self._placement.readers[each.number])
             for each in self._queue
             if not each.taken_under
         )
-        return {"partitions.recovering_readable": sum(readable)} | self._countdown.statistics(now.monotonic_ms)
+        return {"partitions.recovering_readable": sum(readable)} | self._countdown.statistics(self._step.now_ms)
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Yield operator notices about recovering partitions and possibly incomplete recoveries."""
         if self._queue:
             reasons = ", ".join(sorted({partition.reason for partition in self._queue}))
-            missing = sorted({owner for partition in self._queue for owner in _missing_sources(partition, placement)})
-            waiting = f"; waiting for {placement.names(missing)}" if missing else ""
+            sources = {owner for partition in self._queue for owner in _missing_sources(partition, self._placement)}
+            missing = sorted(sources)
+            waiting = f"; waiting for {self._placement.names(missing)}" if missing else ""
             count = f"{len(self._queue)} of {self._owned} partitions"
             yield f"{count} are being compared with other owners ({reasons}){waiting}"
         if self._unproven:
@@ -228,110 +231,112 @@ class PartitionTransfers(Service):
         self._update_gauges()
         self._timer.set(due_ms if self._queue else NEVER)
 
-    def _advance(self, placement: Placement, now: Now) -> list[Effect]:
+    def _advance(self) -> list[Effect]:
         """Advance the queued partitions until the requests in flight, the throttle or the disk require a wait."""
-        now_ms = now.monotonic_ms
-        self._timer.set(self._expire_requests(now))
+        now_ms = self._step.now_ms
+        self._timer.set(self._expire_requests())
         effects: list[Effect] = []
         space = self._store.disk_space
         for partition in [each for each in self._queue if each.number not in self._in_flight]:
-            if len(self._in_flight) >= self._round_trips.window(placement.readers[partition.number]):
+            if len(self._in_flight) >= self._round_trips.window(self._placement.readers[partition.number]):
                 return effects
             pause_ms = max(self._throttle.transfers.pause_ms(now_ms), self._paused_until_ms - now_ms)
             if pause_ms or space == "none":
                 self._timer.by(now_ms + (RETRY_MS if space == "none" else pause_ms))
                 return effects
-            is_fetched = self._is_fetched(partition, placement)
+            is_fetched = self._is_fetched(partition)
             if partition.state == "quarantined" and is_fetched:
-                may_drop = can_discard_stale(partition, placement, self._buckets.w_min)
+                may_drop = can_discard_stale(partition, self._placement, self._buckets.w_min)
                 partition.advance("dropping" if may_drop else "restoring")
             if partition.state in ("quarantining", "restoring") and space == "little":  # Both rewrite every record.
                 self._timer.by(now_ms + RETRY_MS)
                 self._requeue(partition)
             elif partition.state not in ("comparing", "quarantined"):
-                self._move_quarantine(partition, placement, now)
+                self._move_quarantine(partition)
                 self._timer.by(now_ms + self._throttle.transfers.pause_ms(now_ms))
                 return effects
             elif is_fetched:
-                effects += self._settle(partition, placement, now)
-            elif peer := self._choose_source(partition, placement, now):
-                effects += self._request_page(peer, partition, now)
+                effects += self._settle(partition)
+            elif peer := self._choose_source(partition):
+                effects += self._request_page(peer, partition)
             else:
                 self._requeue(partition)
         if len(self._queue) > len(self._in_flight):  # The others wait for disk space, or for peers.
             self._timer.by(min((at_ms for at_ms in self._backoff_until_ms.values() if at_ms > now_ms), default=NEVER))
         return effects
 
-    def _expire_requests(self, now: Now) -> int:
+    def _expire_requests(self) -> int:
         """Abandon the requests that have timed out, and return the time of the next timeout."""
         next_ms = NEVER
         for number, sent in list(self._in_flight.items()):
-            if now.monotonic_ms < (due_ms := sent.due_ms + self._delays.round_trip_ms([sent.peer], now.monotonic_ms)):
+            if self._step.now_ms < (due_ms := sent.due_ms + self._delays.round_trip_ms([sent.peer], self._step.now_ms)):
                 next_ms = min(next_ms, due_ms)
             else:
-                self._back_off(sent.peer, now)
+                self._back_off(sent.peer)
                 del self._in_flight[number]
         return next_ms
 
-    def _choose_source(self, partition: Partition, placement: Placement, now: Now) -> NodeId | None:
+    def _choose_source(self, partition: Partition) -> NodeId | None:
         """Choose an owner to copy from.
 
         Owners in this node's zone come first, so that other zones send only the differences. Among equals, choose the
         one being replaced, else one in progress, else the nearest settled one.
         """
+        placement = self._placement
         ranks = {}
         before = placement.predecessor(partition.number) if partition.taken_under else None
         for peer in self._round_trips.nearest_first(sorted(placement.readers[partition.number])):
             transfer = partition.transfer_from(peer)
             if transfer.whole or peer == placement.me or placement.is_down(peer):
                 continue
-            if self._backoff_until_ms.get(peer, 0) > now.monotonic_ms:
+            if self._backoff_until_ms.get(peer, 0) > self._step.now_ms:
                 continue
             if not self._has_handshake(peer):
-                self._backoff_until_ms[peer] = now.monotonic_ms + HANDSHAKE_POLL_MS
+                self._backoff_until_ms[peer] = self._step.now_ms + HANDSHAKE_POLL_MS
                 continue
             is_local = transfer.sure and placement.zones[peer] == placement.zones[placement.me]
             ranks[peer] = (is_local, transfer.sure and peer == before, bool(transfer.after), transfer.sure)
         return max(ranks, key=ranks.__getitem__, default=None)
 
-    def _request_page(self, peer: NodeId, partition: Partition, now: Now) -> list[Effect]:
+    def _request_page(self, peer: NodeId, partition: Partition) -> list[Effect]:
         self._requests += 1
         number = partition.number
         after = partition.transfer_from(peer).after if partition.owned else after_all_keys(number)  # Only for proof.
-        page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes, now.monotonic_ms)
+        page_bytes = self._throttle.transfers.page_bytes(self._limits.page_bytes, self._step.now_ms)
         stored = self._store.scan(*partition_range(number, after))
         ranges = digest_ranges(stored, page_bytes, self._limits.range_records, self._throttle.transfers)
         timeout_ms = self._response_times.timeout_ms([peer], PartitionPage, TIMEOUT_MS)
-        self._in_flight[number] = Request(self._requests, peer, now.monotonic_ms + timeout_ms)
-        self._timer.by(now.monotonic_ms + timeout_ms)
+        self._in_flight[number] = Request(self._requests, peer, self._step.now_ms + timeout_ms)
+        self._timer.by(self._step.now_ms + timeout_ms)
         request = FetchPartition(self._requests, number, after, page_bytes, partition.round, self._layout, ranges)
-        return self._response_times.send([peer], request, PartitionPage, now.monotonic_ms)
+        return self._response_times.send([peer], request, PartitionPage)
 
-    def _is_fetched(self, partition: Partition, placement: Placement) -> bool:
+    def _is_fetched(self, partition: Partition) -> bool:
         """Return True if the completed transfers include every bucket's acknowledged writes, or no source is left."""
         needs_sources = partition.owned or partition.is_stale
-        if not needs_sources or has_all_writes(partition, placement, self._buckets.w_min):
+        if not needs_sources or has_all_writes(partition, self._placement, self._buckets.w_min):
             return True
-        owners = [each for each in placement.readers[partition.number] if each in placement.members]  # Skip removed.
-        return all(partition.transfer_from(each).whole for each in owners if each != placement.me)
+        members = self._placement.members
+        owners = [each for each in self._placement.readers[partition.number] if each in members]  # Skip removed.
+        return all(partition.transfer_from(each).whole for each in owners if each != self._placement.me)
 
-    def _settle(self, partition: Partition, placement: Placement, now: Now) -> list[Effect]:
+    def _settle(self, partition: Partition) -> list[Effect]:
         """Mark a partition as recovered once its transfers are complete and its stale copy has left the quarantine."""
         is_old_copy = partition.has_owned_records and partition.reason not in (*EMPTY_STARTS, TAKES_OVER)
         has_returned = is_old_copy and partition.is_unshared  # It may have keys that were deleted after a loss.
         unproven = {
             each.name
             for each in self._buckets.rules
-            if has_returned or (partition.owned and not has_all_writes(partition, placement, each.w))
+            if has_returned or (partition.owned and not has_all_writes(partition, self._placement, each.w))
         }
-        self._losses.on_recovered(partition, now, is_loss=is_loss(partition, placement, self._buckets.w_min))
+        self._losses.on_recovered(partition, is_loss=is_loss(partition, self._placement, self._buckets.w_min))
         if unproven:
             self._store.damaged_stores.keep()
             self._unproven.add(partition.number)
             self._newly_unproven += 1
         self._queue.remove(partition)
         self.taking_over -= bool(partition.taken_under)
-        alone = partition.owned and not completed_transfers(partition, placement)
+        alone = partition.owned and not completed_transfers(partition, self._placement)
         partition.settle(proven=not alone)
         if self._replica.observer:
             self._replica.observer.on_recovered(partition.number)
@@ -355,7 +360,7 @@ class PartitionTransfers(Service):
         others = sorted({settings.name for settings in self._buckets.rules} - self._unproven_buckets)
         return f"all but {', '.join(others)}" if others else "all"
 
-    def _move_quarantine(self, partition: Partition, placement: Placement, now: Now) -> None:
+    def _move_quarantine(self, partition: Partition) -> None:
         """Move one batch into or out of quarantine. Restore only the records that the owners may lack."""
         quarantine = self._replica.quarantine
         if partition.state == "quarantining":
@@ -368,7 +373,7 @@ class PartitionTransfers(Service):
                 partition.has_stale_registers = True
                 continue
             quarantine.remove(key, stored)
-            if stored and partition.state == "restoring" and not self._can_discard(partition, key, stored, placement):
+            if stored and partition.state == "restoring" and not self._can_discard(partition, key, stored):
                 self._replica.restore(key, stored)
         if batch:
             partition.advance_quarantine(batch[-1][0])
@@ -378,24 +383,24 @@ class PartitionTransfers(Service):
         if has_restored and not partition.owned:  # The hints of these records may be gone.
             partition.leave(has_records=partition.has_records())
         for job in self._followers:
-            job.wake(now)
+            job.wake()
 
-    def _can_discard(self, partition: Partition, key: bytes, stored: bytes, placement: Placement) -> bool:
+    def _can_discard(self, partition: Partition, key: bytes, stored: bytes) -> bool:
         w = self._buckets.of_key(key).w
         if partition.has_owned_records:
-            return can_discard_stale(partition, placement, w)
+            return can_discard_stale(partition, self._placement, w)
         written_ms = max(wall_ms_of(sibling.time) for sibling in decode_stored(stored[BIRTH_BYTES:]).siblings)
-        return can_discard_hint(partition, placement, w, written_ms - self._clock.skew_ms)
+        return can_discard_hint(partition, self._placement, w, written_ms - self._clock.skew_ms)
 
     def _requeue(self, partition: Partition) -> None:
         self._queue.remove(partition)
         self._queue.append(partition)
 
-    def _back_off(self, peer: NodeId, now: Now, for_ms: int = RETRY_MS) -> None:
-        self._backoff_until_ms[peer] = now.monotonic_ms + for_ms
+    def _back_off(self, peer: NodeId, for_ms: int = RETRY_MS) -> None:
+        self._backoff_until_ms[peer] = self._step.now_ms + for_ms
 
     def _update_gauges(self) -> None:
-        self._countdown.update(len(self._queue), self._pending.now_ms)
+        self._countdown.update(len(self._queue), self._step.now_ms)
         recovering = len(self._queue) - self.taking_over
         for name, number in {"partitions.recovering": recovering, "partitions.taking_over": self.taking_over}.items():
             if number or name in self._counters:

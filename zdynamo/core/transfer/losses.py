@@ -14,7 +14,6 @@ from collections.abc import Iterator
 
 from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.context import NodeContext
-from zdynamo.core.events import Now
 from zdynamo.core.replica.partitions import EMPTY_STARTS, Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.push import PushJob
@@ -34,39 +33,39 @@ class Losses(PushJob):
         self._after: dict[int, bytes] = {}  # By partition, the last storage key that all owners have confirmed.
         self._emptied = [partition for partition in self._partitions.values() if partition.emptied_at_ms]
 
-    def on_view(self, placement: Placement, before: Placement | None, now: Now) -> None:
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
         if before is None or before.owners_since != placement.owners_since:
             self.cancel("the owners changed")
             self._after.clear()
         if before is not None and before.level < LOSSES_LEVEL <= placement.level:  # Notify the upgraded owners.
             for partition in self._partitions.values():
                 if partition.owned and partition.loss_at_ms:
-                    self._record(partition, partition.loss_at_ms, now, is_unshared=True)
+                    self._record(partition, partition.loss_at_ms, is_unshared=True)
         if self._unshared():
-            self.wake(now)
+            self.wake()
 
-    def on_recovered(self, partition: Partition, now: Now, *, is_loss: bool) -> None:
+    def on_recovered(self, partition: Partition, *, is_loss: bool) -> None:
         """Record the loss, if any, of a partition that is about to settle."""
         if is_loss:
-            self._record_new(partition, now)
+            self._record_new(partition)
         if partition.is_unshared:
             self._store.damaged_stores.keep()
         if is_loss and partition.reason in EMPTY_STARTS and not partition.emptied_at_ms:
             partition.mark_emptied(self._clock.wall_ms)
             self._emptied.append(partition)
 
-    def on_peer_loss(self, partition: Partition, loss_at_ms: int, now: Now) -> None:
+    def on_peer_loss(self, partition: Partition, loss_at_ms: int) -> None:
         """Handle the time of the latest loss that a peer knows of."""
         if loss_at_ms > partition.loss_at_ms:
-            self._record(partition, loss_at_ms, now, is_unshared=partition.has_records())
+            self._record(partition, loss_at_ms, is_unshared=partition.has_records())
         elif 0 < loss_at_ms < partition.loss_at_ms and partition.is_stale and not partition.is_unshared:
-            self._record_new(partition, now)  # The peer is ahead in rounds, so a wrong clock dated one of the losses.
+            self._record_new(partition)  # The peer is ahead in rounds, so a wrong clock dated one of the losses.
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         gauges = {"partitions.emptied": self._count_emptied(), "partitions.unshared": self._count_unshared()}
         return {name: count for name, count in gauges.items() if count}
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         if count := self._count_emptied():
             yield (
                 f"started empty, and too few other owners had the data of {count} partitions: "
@@ -88,7 +87,7 @@ class Losses(PushJob):
         loss_at_ms = partition.loss_at_ms
         while partition.is_unshared:
             await self.wait_for_throttle()
-            placement = self.placement
+            placement = self._placement
             owners = sorted(placement.members.keys() & set(placement.writers[number]) - {placement.me})
             if not partition.is_settled or self._reachable(owners) != owners:
                 return
@@ -103,7 +102,7 @@ class Losses(PushJob):
 
     async def _push_to_all(self, owners: list[NodeId], partition: Partition, digests: dict[bytes, int]) -> bool:
         """Return True if every one of the owners has durably stored a page."""
-        layout = self.placement.layout
+        layout = self._placement.layout
         comparisons = await self._compare(owners, partition, digests)
         if sum(each.layout == layout for each in comparisons.values()) < len(owners):
             return False
@@ -114,13 +113,13 @@ class Losses(PushJob):
         """Return the partitions to push. `PartitionCleanup` hands off those that this node no longer owns."""
         return [partition for partition in self._partitions.values() if partition.is_unshared and partition.owned]
 
-    def _record_new(self, partition: Partition, now: Now) -> None:
-        self._record(partition, max(self._clock.wall_ms, partition.loss_at_ms + 1), now, is_unshared=True)
+    def _record_new(self, partition: Partition) -> None:
+        self._record(partition, max(self._clock.wall_ms, partition.loss_at_ms + 1), is_unshared=True)
 
-    def _record(self, partition: Partition, loss_at_ms: int, now: Now, *, is_unshared: bool) -> None:
+    def _record(self, partition: Partition, loss_at_ms: int, *, is_unshared: bool) -> None:
         partition.record_loss(loss_at_ms, is_unshared=is_unshared)
         self._after.pop(partition.number, None)
-        self.wake(now)
+        self.wake()
 
     def _count_unshared(self) -> int:
         return 0 if self.has_ended else len(self._unshared())

@@ -48,19 +48,17 @@ def empty_page(message: FetchPartition, placement: Placement) -> PartitionPage:
 class PageMerger(Service):
     """Merges pages and records the progress of their transfer. A transfer that skipped a record starts again."""
 
-    def merge(
-        self, sender: NodeId, page: PartitionPage, partition: Partition, placement: Placement
-    ) -> tuple[bool, list[Effect]]:
+    def merge(self, sender: NodeId, page: PartitionPage, partition: Partition) -> tuple[bool, list[Effect]]:
         """Stage the records of a page. Return whether to pause before asking the peer again, and events to log."""
         transfer = replace(partition.transfer_from(sender))
         transfer.sure = transfer.sure and page.settled
         transfer.durable = transfer.durable and page.durable and page.round >= partition.told_round
-        peer = placement.name_of(sender)
+        peer = self._placement.name_of(sender)
         if partition.is_stale_round(page.round):
             partition.save_transfer(sender, transfer)
             return True, [LogEvent("transfer.refused", {"peer": peer, "reason": "stale round"}, "warning")]
-        skipped, is_full = self._merge_records(page, transfer, placement)
-        if not is_full and _is_next(page.reached, page.partition, transfer, placement):
+        skipped, is_full = self._merge_records(page, transfer)
+        if not is_full and _is_next(page.reached, page.partition, transfer, self._placement):
             transfer.after = page.reached
         should_pause = is_full or not (page.last or transfer.after > partition.transfer_from(sender).after)
         self._counters["transfers.pages"] += not should_pause
@@ -76,16 +74,16 @@ class PageMerger(Service):
         partition.save_transfer(sender, transfer)
         return should_pause, effects
 
-    def _merge_records(self, page: PartitionPage, transfer: Transfer, placement: Placement) -> tuple[list[bytes], bool]:
+    def _merge_records(self, page: PartitionPage, transfer: Transfer) -> tuple[list[bytes], bool]:
         """Return the keys of malformed records, and whether the rest of the page has to wait for the disk."""
         skipped: list[bytes] = []
         self._throttle.transfers.spend(sum([RECORD_BYTES + len(key) + len(encoded) for key, encoded in page.records]))
         known = self._replica.copies([key for key, _ in page.records])
         for key, encoded in page.records:
-            if not _is_next(key, page.partition, transfer, placement):
+            if not _is_next(key, page.partition, transfer, self._placement):
                 transfer.sure = transfer.durable = False
                 continue
-            if placement.is_misplaced(key):  # The source relocates it, but may first need this transfer to end.
+            if self._placement.is_misplaced(key):  # The source relocates it, but may first need this transfer to end.
                 transfer.sure = transfer.durable = False
                 transfer.after = key
                 continue

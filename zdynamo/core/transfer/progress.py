@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.events import Effect, Now, Send
+from zdynamo.core.events import Effect, Send
 from zdynamo.core.ring.layout import owners_min
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.cleanup import PartitionCleanup
@@ -76,42 +76,43 @@ class LayoutProgress(Service):
     def handlers(self) -> Handlers:
         return {LayoutStatusRequest: self.on_request}
 
-    def on_request(self, sender: NodeId, message: LayoutStatusRequest, placement: Placement, now: Now) -> list[Effect]:
+    def on_request(self, sender: NodeId, message: LayoutStatusRequest) -> list[Effect]:
         """Respond with the progress under this node's layout, which may differ from the sender's."""
-        return [Send(sender, self._measure(placement, now))]
+        return [Send(sender, self._measure())]
 
-    def statistics(self, placement: Placement, now: Now) -> dict[str, int]:
+    def statistics(self) -> dict[str, int]:
         """Return a gauge for each condition that currently blocks rebalancing."""
-        progress = self._measure(placement, now)
+        progress = self._measure()
         obstacles = {
             "rebalance.lacks_space": progress.lacks_space,
             "rebalance.stalled": progress.is_stalled,
-            "rebalance.leave_waits": bool(_leave_obstacle(placement)),
+            "rebalance.leave_waits": bool(_leave_obstacle(self._placement)),
         }
         return {name: 1 for name, applies in obstacles.items() if applies}
 
-    def notices(self, placement: Placement, now: Now) -> Iterator[str]:
+    def notices(self) -> Iterator[str]:
         """Yield the cause and the remedy of each condition that blocks rebalancing."""
-        progress = self._measure(placement, now)
+        progress = self._measure()
         if progress.lacks_space:
             required = self._space.required_bytes
             amount = f" until {required // 2**20 + 1} MiB are free" if required else ""
             yield f"too little disk space to receive partitions{amount}: free space or enlarge the disk"
         if progress.is_stalled:
             yield f"moving partitions made no progress for {STALL_MS // 1000} s: check this node's log and its links"
-        if obstacle := _leave_obstacle(placement):
+        if obstacle := _leave_obstacle(self._placement):
             yield f"cannot leave, because {obstacle}"
 
-    def _measure(self, placement: Placement, now: Now) -> LayoutStatusResponse:
+    def _measure(self) -> LayoutStatusResponse:
+        placement = self._placement
         store, receiving = self._store, self._transfers.taking_over
         receiving += sum(_awaits_votes(partition, placement) for partition in self._replica.votes.incomplete(placement))
-        pending, leftovers = receiving + len(self._cleanup.pending_handoffs(placement)), len(self._cleanup.leftovers())
+        pending, leftovers = receiving + len(self._cleanup.pending_handoffs()), len(self._cleanup.leftovers())
         hints = sum(each.count for each in self._replica.hints.backlogs.values())
         lacks_space = self._space.update(
             *store.sizes(), is_low=store.disk_space != "enough", is_receiving=receiving > 0
         )
         is_stalled = self._stall.update(
-            now.monotonic_ms,
+            self._step.now_ms,
             layout=placement.owners_since,
             remaining=pending + leftovers,
             done=self._counters.get("transfers.pages", 0) + self._cleanup.pages_completed,

@@ -25,7 +25,7 @@ class PushJob(Job):
     delivered_counter: str  # Counts the records that the job sends.
 
     def _reachable(self, owners: Iterable[NodeId]) -> list[NodeId]:
-        return sorted(owner for owner in self.placement.others_up(owners) if self._has_handshake(owner))
+        return sorted(owner for owner in self._placement.others_up(owners) if self._has_handshake(owner))
 
     def _read_page(
         self, partition: Partition, *, after: bytes, records_max: int = PAGE_RECORDS
@@ -50,7 +50,7 @@ class PushJob(Job):
     ) -> dict[NodeId, RecordsCompared]:
         self._account.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
         items = tuple(digests.items())
-        request = CompareRecords(UNNUMBERED, partition.number, self.placement.layout, items, partition.loss_at_ms)
+        request = CompareRecords(UNNUMBERED, partition.number, self._placement.layout, items, partition.loss_at_ms)
         comparisons = self.send(owners, request, RecordsCompared)
         await self.wait_for_responses()
         return comparisons

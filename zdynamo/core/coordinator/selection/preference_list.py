@@ -15,9 +15,12 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
+from zdynamo.core.component import Component
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.ring.machines import Machines
 from zdynamo.core.ring.placement import Placement
+from zdynamo.core.settings import NodeLimits
+from zdynamo.core.step import Step
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.cluster import NodeId
 
@@ -31,17 +34,21 @@ class WriteTargets(Struct, frozen=True):
     is_backlogged: bool  # Some owners were skipped because their backlog is full.
 
 
-class PreferenceList:
+class PreferenceList(Component):
     """Selects nodes from a key's preference list by their current reachability and backlog."""
 
-    def __init__(self, peer_timeouts: PeerTimeouts, bytes_to: Mapping[NodeId, int], peer_bytes_max: int) -> None:
+    def __init__(
+        self, step: Step, peer_timeouts: PeerTimeouts, bytes_to: Mapping[NodeId, int], limits: NodeLimits
+    ) -> None:
         """Create a selector. `bytes_to` is a live mapping of each peer's unacknowledged bytes."""
+        super().__init__(step)
         self._lost = peer_timeouts.lost
         self._bytes_to = bytes_to
-        self._peer_bytes_max = peer_bytes_max
+        self._peer_bytes_max = limits.peer_bytes_max
 
-    def write_targets(self, key: bytes, placement: Placement) -> WriteTargets:
+    def write_targets(self, key: bytes) -> WriteTargets:
         """Return the owners and fallbacks that should receive a write of a storage key."""
+        placement = self._placement
         number, limit, bytes_to, lost = partition_of_storage_key(key), self._peer_bytes_max, self._bytes_to, self._lost
         owners, up = placement.writers[number], placement.writers_up[number]
         is_owner = placement.me in owners
@@ -65,13 +72,12 @@ class PreferenceList:
         own_hints = hints.pop(placement.me, ())
         return WriteTargets(chosen, hints, own_hints, len(chosen) < len(reachable))
 
-    def read_targets(
-        self, key: bytes, placement: Placement, *, has_copy: bool
-    ) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
+    def read_targets(self, key: bytes, *, has_copy: bool) -> tuple[tuple[NodeId, ...], tuple[NodeId, ...]]:
         """Return the other reachable owners of a storage key, and a fallback for each unavailable owner.
 
         `has_copy` is True if this node's own copy counts as a response.
         """
+        placement = self._placement
         number = partition_of_storage_key(key)
         owners, up, lost = placement.readers[number], placement.readers_up[number], self._lost
         reachable = tuple(owner for owner in up if owner not in lost)
@@ -86,12 +92,7 @@ class PreferenceList:
         return reachable if fallbacks else up, tuple(fallbacks[:missing])
 
     def next_fallback(
-        self,
-        key: bytes,
-        placement: Placement,
-        chosen: Container[NodeId],
-        occupants: Iterable[NodeId],
-        holders: Sequence[NodeId] = (),
+        self, key: bytes, chosen: Container[NodeId], occupants: Iterable[NodeId], holders: Sequence[NodeId] = ()
     ) -> NodeId | None:
         """Return the first reachable fallback that has capacity and is not in `chosen`, or None.
 
@@ -99,12 +100,12 @@ class PreferenceList:
         """
         fallbacks = [
             node
-            for node in placement.fallbacks_of(key)
+            for node in self._placement.fallbacks_of(key)
             if node not in chosen and node not in self._lost and self._bytes_to[node] < self._peer_bytes_max
         ]
-        fallbacks = placement.machines.distinct(fallbacks, occupants)
-        if placement.has_zones:
-            fallbacks = _spread(fallbacks, 1, holders, placement)
+        fallbacks = self._placement.machines.distinct(fallbacks, occupants)
+        if self._placement.has_zones:
+            fallbacks = _spread(fallbacks, 1, holders, self._placement)
         return fallbacks[0] if fallbacks else None
 
 
