@@ -1,7 +1,9 @@
 """The files and directories that record damage to a store."""
 
+import pytest
 from support.clusters import eventually
 
+from zdynamo.errors import StoreFailed
 from zdynamo.storage.damage import DamagedDirectories, mark_damaged
 
 
@@ -36,3 +38,11 @@ def test_deleting_the_damaged_store_leaves_the_kept_ones(tmp_path):
 
     assert not damaged.is_pending
     assert sorted(path.name for path in tmp_path.iterdir()) == ["store", "store.kept-1"]
+
+
+def test_a_damaged_store_that_cannot_be_renamed_does_not_count_as_kept(tmp_path):
+    (tmp_path / "store.damaged").mkdir()
+    (tmp_path / "store.kept-1").symlink_to("missing")  # A directory cannot replace a link.
+
+    with pytest.raises(StoreFailed, match="cannot be renamed"):
+        DamagedDirectories(tmp_path / "store").keep()

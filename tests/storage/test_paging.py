@@ -108,3 +108,15 @@ def test_a_scan_takes_long_steps_over_deleted_keys_that_are_quick_to_skip(tmp_pa
             assert list(store.scan_page(START, END, reverse=reverse)) == [(keys[SKIPS_MAX], b"v")]
 
     assert next(readings) < 4 * len(keys) / SKIPS_MIN
+
+
+def test_a_scan_that_finds_no_window_narrow_enough_still_returns_every_key(store, monkeypatch):
+    monkeypatch.setattr("zdynamo.storage.reads.paging.HALVINGS_MAX", 1)
+    keys = [START + b"%05d" % number for number in range(8 * SKIPS_MIN)]
+    kept = keys[len(keys) // 2]
+    fill(store, keys, kept=[kept])
+
+    for reverse in (False, True):
+        pairs, _ = read_pages(store, START, END, reverse=reverse)
+
+        assert pairs == [(kept, b"v")]

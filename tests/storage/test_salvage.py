@@ -196,3 +196,13 @@ def test_no_kind_of_read_mistakes_a_damaged_block_for_absent_keys(tmp_path):
         for find in (store.get, store.seeker(), lambda key: list(store.scan_page(key, key + b"\0", reverse=False))):
             with pytest.raises(StoreDamaged, match="cannot be read"):
                 list(map(find, LIVE))
+
+
+@pytest.mark.slow
+def test_of_two_manifests_a_salvage_reads_the_current_one(tmp_path):
+    folder = damaged(tmp_path)
+    (folder / "MANIFEST-999999").touch()  # A crash interrupted the switch to this one.
+
+    records, damage = read(folder, ask_peers=lambda: {"b": False})
+
+    assert damage.is_confined and len(records) > len(LIVE) - 25

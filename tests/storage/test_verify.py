@@ -73,3 +73,15 @@ def test_an_entry_on_which_rocksdb_would_hang_is_damage(checkpoint):
         verify(checkpoint)
 
     assert manifest.read_bytes() == content
+
+
+def test_a_checkpoint_that_cannot_be_created_or_read_does_not_count_as_damage(tmp_path):
+    with open_store(tmp_path) as store:
+        (tmp_path / "checkpoint").touch()
+
+        with pytest.raises(CheckpointFailed, match="could not be created"):
+            store.make_checkpoint()
+        with pytest.raises(CheckpointFailed, match="cannot be read"):
+            store.read_checkpoint("CURRENT", offset=0)
+
+    assert not (tmp_path / "store" / "DAMAGED").exists()

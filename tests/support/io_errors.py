@@ -53,7 +53,7 @@ def failing(call, pattern, error=errno.EIO, *, inode=0, span=(0, 0)):
 
 
 @contextmanager
-def unreadable(file, start=0, end=sys.maxsize):
+def unreadable(file, start=0, end=sys.maxsize, *, error=errno.EIO):
     """Make reads of some bytes of a file fail, even after it is renamed."""
-    with file.open("rb"), failing(READ, "*", inode=file.stat().st_ino, span=(start, end)):  # Reserves the inode.
+    with file.open("rb"), failing(READ, "*", error, inode=file.stat().st_ino, span=(start, end)):  # Reserves the inode.
         yield

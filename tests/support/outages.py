@@ -1,11 +1,12 @@
-"""Starts and salvages during an outage. They run in the process of `io_errors.faulty_process`."""
+"""Starts, reads and salvages during an outage. They run in the process of `io_errors.faulty_process`."""
 
+import errno
 from contextlib import ExitStack, closing, contextmanager
 from random import Random
 
 import pytest
 
-from support.io_errors import SYNC, failing, unreadable
+from support.io_errors import SYNC, WRITE, failing, unreadable
 from support.real_stores import RealStore
 from zdynamo.config.options import MEMORY_BYTES_MIN
 from zdynamo.core.store import OWN_KEYS
@@ -62,3 +63,40 @@ def salvage_during(folder, outage, begins_after, *, are_peers_up):
             refusal = str(error)
     with closing(RealStore(folder, **peers)) as store:
         return refusal, dict(store.scan(b"", OWN_KEYS)) == VALUES
+
+
+USES = {
+    "get": lambda store: store.get(b"0900"),
+    "scrub": lambda store: list(store.scrub(b"", is_replicated=False)),
+    "backup": lambda store: [store.read_checkpoint(file.name, offset=0) for file in store.make_checkpoint()],
+}
+
+
+def use_unreadable_table(folder, use, error):
+    """Use an open store while the reads of its table fail with an error number."""
+    _fill(folder)
+    with closing(RealStore(folder)) as store, unreadable(min(folder.glob("*.sst")), error=error):
+        USES[use](store)
+
+
+def commit_without_fsync(folder):
+    with closing(RealStore(folder)) as store, failing(SYNC, folder / "*.log"):
+        store.put(b"key", b"value", synced=True)
+        store.commit()
+
+
+def salvage_without_memory(folder):
+    """Salvage a store while the reads of one intact block fail with ENOMEM."""
+    _fill(folder)
+    (folder / "DAMAGED").touch()
+    with unreadable(min(folder.glob("*.sst")), 900_000, 900_001, error=errno.ENOMEM):
+        RealStore(folder).close()
+
+
+def salvage_without_new_manifest(folder, error):
+    """Salvage a store that has lost its MANIFEST, while writing another fails with an error number."""
+    _fill(folder)
+    min(folder.glob("MANIFEST-*")).unlink()
+    (folder / "DAMAGED").touch()
+    with failing(WRITE, folder.parent / "*/source/MANIFEST-*", error):
+        RealStore(folder).close()

@@ -22,7 +22,8 @@ ANY_ID = bytes(16)  # A fake node replaces it with the ID of the request.
 class ScriptedMembers(ExitStack):
     """One fake node per member. A test may replace `snapshot` at any time.
 
-    `responses` maps a type of request to a function of the node's ID and the request.
+    `responses` maps a type of request to a function of the node's ID and the request. If the function returns None,
+    the node does not respond.
     """
 
     def __init__(self, snapshot: ClusterSnapshot) -> None:
@@ -62,7 +63,8 @@ class ScriptedMembers(ExitStack):
     def _respond(self, id: str, request: Any) -> Any:
         self._received.append((id, request))
         respond = self.responses.get(type(request), lambda *_: Refused(ANY_ID, "the test expects no such request"))
-        return replace(respond(id, request), request=request.request)
+        response = respond(id, request)
+        return response and replace(response, request=request.request)
 
     def _normalize(self, output: bytes) -> str:
         text = output.decode()

@@ -336,3 +336,57 @@ def test_a_backup_fails_if_the_layout_changes_during_every_attempt(scripted, mon
     done = cluster.run("backup backups")
 
     assert (done.returncode, "changed during every attempt" in done.stderr) == (1, True)
+
+
+def test_not_even_a_partial_backup_is_created_while_every_node_with_data_is_down(scripted):
+    done = scripted(snapshot(description("a"), down="a")).run("backup backups --partial")
+
+    assert (done.returncode, "every node that stores data is down" in done.stderr) == (1, True)
+    assert not list(Path("backups").glob("*/manifest.json"))
+
+
+def test_a_checkpoint_that_times_out_is_dropped_and_fails_the_backup(scripted, monkeypatch):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    monkeypatch.setattr("zdynamo.backup.create.CHECKPOINT_MS", 10)
+    cluster = scripted(snapshot(description("a")))
+    cluster.responses[Checkpoint] = lambda _, request: None if request.step == "make" else CheckpointStepped(ANY_ID)
+
+    done = cluster.run("backup backups")
+
+    assert done.returncode == 1
+    assert [request.step for _, request in cluster.received(Checkpoint) if request.step != "make"] == ["hold", "drop"]
+
+
+def test_an_unwritable_target_fails_the_backup_before_any_checkpoint(scripted):
+    Path("file").touch()
+    cluster = scripted(snapshot(description("a")))
+
+    done = cluster.run("backup file/backups")
+
+    assert (done.returncode, cluster.received(Checkpoint)) == (1, [])
+    assert "file/backups cannot be written" in done.stderr
+
+
+@pytest.mark.slow
+def test_an_incremental_backup_is_whole_on_a_file_system_without_links(client, monkeypatch):
+    def refuse(*_):
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
+
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    monkeypatch.setattr(Path, "hardlink_to", refuse)
+    monkeypatch.setattr(Path, "symlink_to", refuse)
+    create_backup()
+
+    second = json.loads(run("backup", "backups", "--keep=1", "--full-speed", "--json").stdout)
+
+    assert second["copied"] < second["bytes"]
+    assert run("restore", "backups", "--check").stdout.startswith(f"{second['backup']} is intact")
+
+
+def test_a_check_names_a_file_that_is_missing_from_the_backup(backup):
+    table = max(backup.glob("*/*.sst"))
+    table.unlink()
+
+    refused = run("restore", "backups", "--check")
+
+    assert (refused.returncode, f"{table} is damaged" in refused.stderr) == (1, True)

@@ -233,3 +233,9 @@ def test_a_counter_that_may_expire_during_its_load_is_created_again_with_its_who
     first, second = replacing_updates(Stored("b", b"k", []), "counter", 7, [0], current, now_ms=current.expires_ms - 1)
 
     assert (type(first), second.amount) == (Delete, 7)
+
+
+@pytest.mark.parametrize(("line", "cause"), [(b'{"key": "k', "truncated"), (b'{"key": 7}', "must be a string")])
+def test_a_damaged_line_of_a_listing_names_no_key(line: bytes, cause: str) -> None:
+    with pytest.raises(ValueError, match=cause):
+        parse_key_line(line, "default")
