@@ -1,13 +1,15 @@
 """A fallback counts towards a quorum only if the client cannot reach a connected majority of the key's owners."""
 
 from itertools import combinations
+from random import Random
 
 import pytest
 
 from zdynamo.client.engine.discovery import REFRESH_MS
-from zdynamo.client.engine.health import IGNORED_PROBE_MS
-from zdynamo.protocol.client import DataRequest
+from zdynamo.client.engine.health import IGNORED_PROBE_MS, SILENCE_MS_MIN
+from zdynamo.protocol.client import DataRequest, DescribeNode, Done, Put
 from zdynamo.simulation.simulator import CLIENT
+from zdynamo.simulation.virtual_driver import VirtualDriver
 from zdynamo.testkit import simulate
 
 DETECTED_MS = 5_000
@@ -43,6 +45,26 @@ class Scene:
         began_ms = self.cluster.time_ms
         call(*arguments, bucket="b", **options)
         return self.cluster.time_ms - began_ms
+
+
+class StarvedDriver(VirtualDriver):
+    """A client that loses the CPU for longer than a probe's timeout, just before it sends its first ping."""
+
+    resumes_at_ms = 0
+
+    def send(self, address, messages):
+        if not self.resumes_at_ms and DescribeNode in map(type, messages):
+            self.resumes_at_ms = self.simulation.time_ms + 2 * SILENCE_MS_MIN
+        self._when_running(super().send, address, messages)
+
+    def _step(self, *events):
+        self._when_running(super()._step, *events)
+
+    def _when_running(self, action, *arguments):
+        if self.simulation.time_ms < self.resumes_at_ms:
+            self.simulation.at(self.resumes_at_ms, action, *arguments)
+        else:
+            action(*arguments)
 
 
 def slow(*values):
@@ -95,6 +117,25 @@ def test_the_first_call_of_a_new_client_reaches_the_majority(lone):
     scene.cluster.client().put("k", 1, bucket="b")
 
     assert scene.db.get("k", bucket="b", pr=2).value == 1
+
+
+@pytest.mark.parametrize("reaches_majority", [True, slow(False)])
+def test_a_starved_client_uses_fallbacks_only_if_the_owners_are_silent_while_it_runs(reaches_majority):
+    scene = Scene()
+    scene.cut_off_first_owner(DETECTED_MS)
+    if not reaches_majority:
+        for name in scene.owners[1:]:
+            scene.cluster.pause(name)
+    client = StarvedDriver(scene.cluster.simulation, (scene.owners[0],), random=Random(0))
+    outcomes = []
+
+    client.ask(Put(b"", "", 0, "b", b"k", b"v", ""), deadline_ms=5_000, then=outcomes.append)
+    scene.cluster.run(4 * SILENCE_MS_MIN)
+
+    assert client.resumes_at_ms
+    assert [type(outcome) for outcome in outcomes] == [Done]
+    assert all(owners_only for _, owners_only in scene.attempts) == reaches_majority
+    assert scene.db.get("k", bucket="b").value == b"v"
 
 
 @pytest.mark.parametrize(("age_ms", "seen_by_majority"), [(0, 1), slow(DETECTED_MS, 2)])

@@ -7,9 +7,12 @@ from typing import Any, Protocol
 
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
-from zdynamo.client.engine.events import Cancelled, Complete, Connect, Disconnect, Event, Send, Tick
+from zdynamo.client.engine.events import Cancelled, Complete, Connect, Disconnect, Event, Resumed, Send, Tick
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.protocol.client import ClientRequest, Topology
+
+# A timer that is this late shows a pause. Shorter delays are normal in a busy client, and cannot time out a probe.
+PAUSE_MS_MIN = 50
 
 
 class Connections(Protocol):
@@ -59,6 +62,8 @@ class Driver(ABC):
     def _turn(self, events: list[Event], now_ms: int, connections: Connections) -> None:
         """Run one iteration: pass all events to the core, send its requests by node, and complete finished calls."""
         if self._due_ms is not None and self._due_ms <= now_ms:
+            if now_ms - self._due_ms >= PAUSE_MS_MIN:
+                events.insert(0, Resumed(paused_ms=now_ms - self._due_ms))
             events.append(Tick())
         inbox, pending = self._inbox, self._pending
         while inbox:

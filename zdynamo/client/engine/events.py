@@ -44,7 +44,13 @@ class Tick(Struct, frozen=True):
     """The time in `Timers.next_due_ms` has been reached."""
 
 
-Event = Submission[Any] | Cancelled | Answered | Progressed | Connected | Disconnected | Tick
+class Resumed(Struct, frozen=True):
+    """The driver runs again after a pause, such as a lack of CPU time or a blocked event loop."""
+
+    paused_ms: int
+
+
+Event = Submission[Any] | Cancelled | Answered | Progressed | Connected | Disconnected | Tick | Resumed
 
 
 class Connect(Struct, frozen=True):
