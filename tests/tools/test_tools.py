@@ -137,6 +137,7 @@ def test_calls_are_counted_on_every_thread_of_a_put() -> None:
 
     threads = "client: caller", "client: I/O", "coordinator: process", "replica 1: process", "replica 2: process"
     assert all(by_thread[thread]["put"] > 0 for thread in threads)
+    assert by_thread["all nodes: router"] == {"put": 0, "get": 0}
 
 
 def test_token_ring_assigns_the_next_distinct_present_nodes() -> None:

@@ -22,12 +22,13 @@ from benchmarks.work.meter import CLIENT, Meter
 KEY = "key"
 VALUE = bytes(100)
 ROLES = ("coordinator", "replica 1", "replica 2")  # Of the key's owners.
+ROUTERS = "all nodes: router"  # A released JSON field. Requests complete without running these threads.
 
 
 class Options(Struct):
     by: Annotated[Literal["thread", "file", "function"], "how to group the calls"] = "thread"
     most: Annotated[int | None, "show only the top N rows", {"type": non_negative(int)}] = None
-    operations: Annotated[int, "number of puts and of gets"] = 200
+    operations: Annotated[int, "number of puts and of gets"] = 2_000
 
 
 def measure(operations: int) -> tuple[dict[str, Meter], dict[str, str]]:
@@ -46,6 +47,8 @@ def measure(operations: int) -> tuple[dict[str, Meter], dict[str, str]]:
 def run(options: Options) -> dict[str, Any]:
     meters, roles = measure(options.operations)
     groups = defaultdict[str, dict[str, float]](lambda: dict.fromkeys(meters, 0.0))
+    if options.by == "thread":
+        groups[ROUTERS] = dict.fromkeys(meters, 0.0)
     for operation, meter in meters.items():
         for thread, functions in meter.events.items():
             role = f"{roles.get(thread.owner, CLIENT)}: {thread.name}"
