@@ -130,6 +130,8 @@ def testkit_facts() -> Facts:
     ).KINDS
     plan = getattr(next(available("zdynamo.simulation.runs", "zdynamo.testing.runs")), "RunPlan", None)
     yield from (f"command simulate --faults = {name}" for name in (*faults, *(plan(seed=0).faults if plan else ())))
+    for command in available("zdynamo.cli.commands.simulate"):
+        yield from (f"command simulate --consistency = {name}" for name in getattr(command, "CONSISTENCIES", ()))
     yield from (f"pytest option {flag}" for flag in re.findall(r'"(--zdynamo-[\w-]+)"', inspect.getsource(plugin)))
     yield from (f"pytest fixture {name}" for name in dir(plugin) if name.startswith("zdynamo_"))
     for module, name in {"cluster": "InProcessCluster", "simulated": "SimulatedCluster", "shape": "Shape"}.items():
