@@ -227,8 +227,9 @@ def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
         for bucket in CREATED_BUCKETS:
             old_dump = Path(f"dump-{bucket}.jsonl").read_bytes()
             dump = zdynamo("dump", *flags, f"--bucket={bucket}", **environment).stdout
-            released_fields = re.sub(rb',"element_expires_ms":\[[\d,]*\]', b"", dump)  # Added to these dumps by 0.7.
-            assert released_fields == with_marks(old_dump)
+            if b"element_expires_ms" not in old_dump:  # Added to these dumps by 0.7.
+                dump = re.sub(rb',"element_expires_ms":\[[\d,]*\]', b"", dump)
+            assert dump == with_marks(old_dump)
             client.clear(bucket=bucket)
             assert zdynamo("load", *flags, stdin=old_dump, **environment).returncode == 0
         loaded = {name: value for name, (value, *_) in read_created_buckets(client).items()}

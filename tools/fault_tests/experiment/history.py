@@ -33,6 +33,7 @@ EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
 DATA_LOSSES = ("lost-disk", "power-cut", "damaged-block")  # The faults in which a node loses stored writes.
 LEVEL_LEARNED_MS = 2 * REFRESH_MS  # Clients learn of a new feature level when they refresh the topology.
+NO_RECEIPTS = ("0.2", "0.3", "0.4")  # The releases whose receipts do not stop every late attempt.
 
 
 class HistoryDamaged(WrongUsage):
@@ -474,7 +475,7 @@ def _add_conditions(history: History, lines: Sequence[Line]) -> None:
     losses = (fault for fault in faults if header.memory or fault.kind in DATA_LOSSES)
     intact_until_ms = min((fault.at_ms for fault in losses), default=math.inf)
     upgraded_ms = max((line.ended_ms + LEVEL_LEARNED_MS for line in lines if isinstance(line, UpgradeSpan)), default=-1)
-    always_had_receipts = any(isinstance(line, UpgradeSpan) and line.release in ("0.5", "0.6") for line in lines)
+    always_had_receipts = any(isinstance(line, UpgradeSpan) and line.release not in NO_RECEIPTS for line in lines)
     clock_faults = (fault for fault in faults if fault.kind == "clock")
     history.clock_steps_ms = [at_ms for fault in clock_faults for at_ms in (fault.at_ms, fault.ended_ms)]
     for operation in history.operations:
