@@ -12,7 +12,7 @@ from support.nodes import CLUSTER, PARTITIONS, WALL_MS, LoneNode, layout_owned_b
 from support.records import merged, record, sibling
 from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.anti_entropy.exchange import RECHECK_MS, TIMEOUT_MS
+from zdynamo.core.anti_entropy.exchange import INVALID_RESPONSE, RECHECK_MS, TIMEOUT_MS
 from zdynamo.core.anti_entropy.hashes import ALL, root_of, roots_of
 from zdynamo.core.anti_entropy.record_exchange import KEYS_MAX, SCAN_RECORDS, SWAP_KEYS
 from zdynamo.core.anti_entropy.repair_sessions import RECORDS_REFUSED
@@ -851,3 +851,56 @@ def test_one_exchange_repairs_every_key_for_all_small_sizes(limit: str, size: in
         relay(node, other, run_to_key_comparison(node, other))
 
         assert all(node.record(key) == other.record(key) == VALUE for key in keys)
+
+
+def run_to_leaves(node: AntiEntropyNode, other: AntiEntropyNode) -> PeerMessage:
+    """Run a repair until the peer responds with its leaves, and return that response instead of delivering it."""
+    roots = message_to(other.receive("a", message_to(node.waits(0))), "a")
+    return message_to(other.receive("a", message_to(node.receive("b", roots))), "a")
+
+
+def test_a_partition_that_begins_to_recover_during_a_repair_is_not_reported_as_in_sync():
+    node = AntiEntropyNode(holds={KEY: VALUE})
+    run = begun(node, partition=3).run
+    leaves = run_to_leaves(node, peer_of(node, {}))
+    node.node.replica.partitions[3].start_recovery("for this test")
+
+    node.receive("b", replace(leaves, same=True, hashes=b""))
+
+    assert progress_of(node, run).failed == (("a is recovering", 1),)
+
+
+@pytest.mark.parametrize(
+    ("hashes", "cause"), [(b"", "is recovering or still building its Merkle trees"), (b"short", INVALID_RESPONSE)]
+)
+def test_a_repair_fails_without_all_leaves_of_the_peer(hashes, cause):
+    node = AntiEntropyNode(holds={KEY: VALUE})
+    run = begun(node, partition=3).run
+    leaves = run_to_leaves(node, peer_of(node, {}))
+
+    node.receive("b", replace(leaves, hashes=hashes))
+
+    assert progress_of(node, run).failed == ((f"b {cause}", 1),)
+
+
+def test_a_repair_fails_without_all_roots_of_the_peer():
+    node = AntiEntropyNode()
+    run = begun(node).run
+    request = message_to(node.waits(0))
+
+    node.receive("b", Hashes(request.request, ALL, same=False, round=0, hashes=bytes(8)))
+
+    assert progress_of(node, run).failed == ((f"b {INVALID_RESPONSE}", PARTITIONS),)
+
+
+@pytest.mark.parametrize("damage", [{"done": 0}, {"records": ((OTHER, VALUE),)}], ids=["no progress", "another key"])
+def test_an_invalid_swap_fails_the_repair_and_stores_nothing(damage):
+    node = AntiEntropyNode(holds={KEY: VALUE})
+    other = peer_of(node, {})
+    run = begun(node, partition=3).run
+    swapped = message_to(other.receive("a", run_to_record_swap(node, other)), "a")
+
+    node.receive("b", replace(swapped, **damage))
+
+    assert progress_of(node, run).failed == ((f"b {INVALID_RESPONSE}", 1),)
+    assert node.record(OTHER) == b""

@@ -391,3 +391,31 @@ def test_a_late_twin_of_a_member_does_not_hide_a_touch_from_readers(among):
     owners.deliver("b", read, "abc")
 
     assert [value.expires_ms for value in owners.read("set")] == [0]
+
+
+@pytest.mark.parametrize("is_superseded", [False, True])
+def test_every_retry_of_an_lww_delete_of_an_absent_key_reports_no_change(is_superseded):
+    owners = Owners()
+    owners.retry(delete(EARLY, bucket="lww"))
+    if is_superseded:
+        owners.call(delete(LATER, bucket="lww"))
+
+    assert not owners.retry(delete(EARLY, bucket="lww")).changed
+
+
+def test_a_retried_lww_delete_reports_its_removal_after_another_delete_has_found_nothing():
+    owners = Owners()
+    owners.call(put(bucket="lww"))
+    owners.call(delete(EARLY, bucket="lww"))
+    owners.call(delete(LATER, bucket="lww"))
+
+    assert owners.retry(delete(EARLY, bucket="lww")).changed
+
+
+def test_a_conditional_touch_of_an_absent_key_stores_nothing():
+    owners = Owners()
+
+    response = owners.call(touch(ttl_ms=HOUR_MS, condition="extends"))
+
+    assert response == Done(request_id(1), b"", changed=False)
+    assert owners.b.record(owners.b.key(b"k")) == b""

@@ -10,7 +10,19 @@ from support.fallbacks import (
     replica_recipients,
     request_number,
 )
-from support.nodes import CLUSTER, LoneNode, delete, member, put, request_id, responses, sent, view
+from support.nodes import (
+    CLUSTER,
+    PARTITIONS,
+    LoneNode,
+    delete,
+    layout_owned_by,
+    member,
+    put,
+    request_id,
+    responses,
+    sent,
+    view,
+)
 
 from zdynamo.core.coordinator.forwarding import PATIENCE
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Tick, ViewChanged
@@ -693,3 +705,15 @@ def test_an_unsolicited_forwarded_response_is_ignored() -> None:
     refused = node.receive(other, ReplicaRefused(forward.request, "disk"))  # type: ignore[attr-defined]
 
     assert refused == []
+
+
+@pytest.mark.parametrize(("owners", "targets"), [("abc", ["c"]), ("abd", [])])
+def test_an_unreachable_replica_gets_a_hint_only_if_it_is_still_an_owner(owners, targets) -> None:
+    node = LoneNode(view(others="bcd"))
+    node.receive("b", ReplicaStored(request_number(node.submit(put()))))
+    layout = layout_owned_by(*[owners] * PARTITIONS, number=2)
+    node.step(ViewChanged(view(others="bcd", number=2, layout=layout)))
+
+    node.step(PeerUnreachable("c"))
+
+    assert list(node.node.replica.hints.backlogs) == targets

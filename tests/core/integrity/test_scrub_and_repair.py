@@ -1,15 +1,18 @@
 """Scrubs, and the recovery of salvaged stores, in a simulated cluster."""
 
 import pytest
+from support.nodes import LoneNode
 from support.scenarios import cluster, put, request_id, send_request, stored_values
 
 from zdynamo.core.background import slices
+from zdynamo.core.events import LogEvent, Tick
 from zdynamo.core.integrity import scrub
 from zdynamo.core.replica.tombstones import BY_KEY, EXPIRING
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import KEYS_END, OWN_KEYS
 from zdynamo.keyspace import partition_range
 from zdynamo.protocol.client import DescribeNode
+from zdynamo.simulation.disk import SimulatedStore
 
 KEYS = [b"%d" % number for number in range(12)]
 
@@ -66,3 +69,16 @@ def test_a_scrub_resumes_after_a_restart(monkeypatch):
     simulation.start("a")
 
     assert 0 < remaining_after(1_000) <= before_restart < at_start
+
+
+def test_a_scrub_finishes_without_writing_to_a_full_disk():
+    node = LoneNode(store=SimulatedStore(), limits=NodeLimits(scrub_interval_ms=8_000))
+    node.store.disk_space = "none"
+    saved = node.store.get(scrub.KEY)
+    node.wall_ms += 8_000
+    node.monotonic_ms += 8_000
+
+    effects = node.step(Tick()) + node.step(Tick())
+
+    assert LogEvent("scrub.finished", {}) in effects
+    assert node.store.get(scrub.KEY) == saved

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 from support.owners import Owners
 
-from zdynamo.protocol.linearizable import Accept, RegisterVote
+from zdynamo.protocol.linearizable import Accept, Ballots, RegisterVote
 
 
 @pytest.mark.parametrize("damage", [{"record": b"\xc1"}, {"key": b"k"}], ids=["record", "key"])
@@ -32,3 +32,15 @@ def test_a_vote_without_the_register_that_it_reports_does_not_count(record):
 
     assert owners.response(read) is None
     assert owners.run(read, "ac").siblings[0].value == b"x"
+
+
+def test_a_voter_grants_no_ballot_of_a_bundle_with_an_invalid_key():
+    owners = Owners()
+    owners.put("a", b"x")
+    owners.flow("ab", hold=(Accept,))
+    ((_, _, ballot),) = owners.take("ab", Accept)
+
+    owners.deliver([("a", "b", Ballots(ballot.request, (ballot, replace(ballot, key=b"\0\0k"))))])
+
+    assert owners.take("ab") == []
+    assert owners.register("b").stamp == 0

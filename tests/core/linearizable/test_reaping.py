@@ -3,11 +3,13 @@
 from typing import get_args
 
 import pytest
-from support.nodes import delete
+from support.nodes import delete, sent
 from support.owners import KEY, VOTING, Owners
+from support.records import merged, sibling
 
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import VersionVector
+from zdynamo.core.replica.replica import NO_COPY
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import PassMessage
@@ -176,3 +178,39 @@ def test_an_ordinary_record_is_not_taken_for_a_register_because_of_a_context():
     reap(owners)
 
     assert not any(node.replica.fetch(key) for node in owners.nodes.values())
+
+
+def test_a_register_removes_the_ordinary_tombstone_that_it_replaces_from_the_index():
+    owners = Owners()
+    replica = owners.nodes["b"].replica
+    replica.stage(KEY, birth=0, record=merged(sibling(tombstone=True)), local=NO_COPY)
+    assert replica.tombstones.queued == 1
+
+    owners.run(owners.put("a", b"x"), "ab")
+
+    assert (owners.register("b").value, replica.tombstones.queued) == (b"x", 0)
+
+
+def test_tombstones_beyond_the_limit_of_rewrites_are_reaped_by_later_sweeps():
+    owners = Owners(requests_max=2, receipt_ms=5_000)
+    for key in (b"x", b"y", b"z"):
+        owners.run(owners.put("a", b"v", key), "abc")
+        owners.run(owners.mutate("a", "delete", key), "ab")
+
+    reap(owners)
+
+    assert owners.nodes["a"].counters["repairs.skipped"] == 1
+    assert not any(list(store.scan(b"", b"\x01")) for store in owners.stores.values())
+
+
+@pytest.mark.parametrize(("is_recovering", "copies"), [(False, 2), (True, 0)])
+def test_an_owner_copies_a_register_to_the_others_unless_it_is_recovering(is_recovering, copies):
+    owners = Owners()
+    owners.run(owners.put("a", b"x"), "ab")
+    node = owners.nodes["b"]
+    if is_recovering:
+        node.replica.partitions[0].start_recovery("for this test")
+
+    effects = node._dispatcher.heal(KEY, timeout_ms=0)
+
+    assert len(sent(effects, StoreReplica)) == copies

@@ -2,11 +2,13 @@
 
 import pytest
 from core.records.test_convergent import Copy
+from msgspec.structs import replace
+from support.records import merged, sibling
 
 from zdynamo.core.buckets.types import BY_CONFLICT
 from zdynamo.core.records import convergent
-from zdynamo.core.records.lifetimes import LIFETIMES_MAX
-from zdynamo.core.records.record import encode_record
+from zdynamo.core.records.lifetimes import LIFETIMES, LIFETIMES_MAX
+from zdynamo.core.records.record import encode_record, merge
 
 
 def add(copy: Copy, amount: int, now: int, expires_ms: int = 0, id: bytes = b"") -> None:
@@ -158,3 +160,28 @@ def test_a_touch_does_not_bring_back_the_deleted_part_of_a_counter() -> None:
     writer.receive(deleter)
 
     assert totals(writer, 70) == [1]
+
+
+def test_a_touch_does_not_revive_the_increments_of_an_expired_renewal() -> None:
+    expired, current = Copy(), Copy()
+    add(expired, 1, 10, 50)
+    touch(expired, 20, 60)
+    add(current, 2, 100, 150)
+    current.receive(expired)
+    add(expired, 4, 30)
+
+    touch(current, 110, 200)
+    current.receive(expired)
+
+    assert totals(current, 199, 200) == [2, 0]
+
+
+def test_a_counter_with_a_malformed_list_of_lifetimes_keeps_its_total() -> None:
+    copy = Copy()
+    add(copy, 1, 10, 50)
+    malformed = replace(sibling(tombstone=True), content_type=LIFETIMES, value=b"\xc1")
+    copy.record = merge(copy.record, merged(malformed))
+
+    add(copy, 2, 20)
+
+    assert totals(copy, 49, 50) == [3, 0]

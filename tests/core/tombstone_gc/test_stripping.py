@@ -4,14 +4,17 @@ from itertools import product
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, delete, get, responses, view
+from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, request_id, responses, view
 from support.records import merged, record, sibling
 
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.records.record import decode_record, merge, strip_expired
+from zdynamo.core.ring.layout import amended
 from zdynamo.core.store import OWN_KEYS
-from zdynamo.protocol.client import Absent
+from zdynamo.keyspace import partition_of_storage_key, storage_key
+from zdynamo.protocol.client import Absent, Mutate
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 BODY = b"body" * 1000
@@ -127,3 +130,34 @@ def test_a_quarantined_copy_counts_as_garbage_in_both_locations():
     replica.quarantine.remove(*entry)
 
     assert min(node.store.garbage[key[:2]], node.store.garbage[OWN_KEYS]) > len(BODY)
+
+
+def test_an_outdated_index_entry_is_corrected_and_its_value_is_kept():
+    node, key = node_with(TOUCHED)
+    index = node.node.replica.tombstones
+    index.move(key, before_ms=WALL_MS + 100_000, after_ms=WALL_MS + 1000)
+
+    run(node, 4000)
+
+    assert node.record(key) == TOUCHED
+    assert [entry.due_ms for entry in index.entries(partition_of_storage_key(key), b"")] == [WALL_MS + 100_000]
+
+
+def test_an_expired_register_is_not_rewritten_in_the_wrong_partition():
+    node = LoneNode(view(others="", layout="a", n=1))
+    for state in ("creating", "active"):
+        buckets = (ClusterBucket(Bucket("exact"), "linearizable", state),)
+        voter_ids = (("a", node.node.replica.votes.voter_id),) if state == "active" else ()
+        node.view = replace(node.view, layout=amended(node.view.layout, buckets, voter_ids))
+        node.step(ViewChanged(node.view))
+    node.submit(Mutate(request_id(1), "", 1000, "exact", b"g/k", "put", value=BODY, ttl_ms=1000, issued_ms=WALL_MS))
+    key = node.key(b"g/k", "exact")
+    register = node.record(key)
+    misplaced = storage_key(b"exact", b"g/k", PARTITIONS, grouped={b"exact"})
+    node.node.replica.merge(0, misplaced, register, 0)
+    node.store.disk_space = "little"  # Stripping does not wait for reaping.
+
+    run(node, 4000)
+
+    assert node.record(key) != register
+    assert node.record(misplaced) == register

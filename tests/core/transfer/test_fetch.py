@@ -1164,3 +1164,15 @@ def test_a_stale_value_that_replaced_a_write_of_this_process_enters_quarantine()
 
     assert node.fetched(key).record == b""
     assert quarantined(node) == [QUARANTINE + key]
+
+
+def test_a_page_with_fewer_keys_than_the_receiver_replaces_no_newer_value() -> None:
+    node = RecoveringNode()
+    keys = keys_in(node.asked_for[1].partition, count=5)
+    newer = record(b"newer", counter=2)
+    node.receive("b", *(StoreReplica(1, 1000, 1, 0, key, newer) for key in keys))
+
+    node.gets(((keys[0], record(b"older")), (keys[-1], record(b"older"))))
+
+    assert node.counter("transfers.records") == 2
+    assert {node.record(key) for key in keys} == {newer}
