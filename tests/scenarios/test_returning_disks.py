@@ -264,6 +264,40 @@ def test_a_new_cluster_a_join_one_lost_disk_and_a_blackout_are_no_loss(w):
     assert {partition.loss_at_ms for partition in partitions_of(simulation)} == {0}
 
 
+def grow(simulation):
+    for name in "bc":
+        simulation.start(name, "a")
+    simulation.run_until(lambda: all_own(simulation))
+
+
+def test_a_copy_from_before_the_second_node_joined_lets_no_stale_disk_revive_a_key():
+    simulation = small_cluster("a")
+    first_copy = simulation.disks["a"].copy()
+    grow(simulation)
+    put(simulation, "a", b"k", b"v", w=3)
+    stale = simulation.disks["b"].copy()
+    swap(simulation, {"a": first_copy})
+    delete_and_reap(simulation, b"k")
+
+    swap(simulation, {"b": stale})
+
+    assert type(get(simulation, "b", b"k", r=3)) is Absent
+
+
+@pytest.mark.slow
+def test_the_disk_of_a_single_node_returns_after_its_older_copy_has_grown_into_a_cluster():
+    simulation = small_cluster("a")
+    older = simulation.disks["a"].copy()
+    put(simulation, "a", b"k", b"v")
+    disks = swap(simulation, {"a": older})
+    grow(simulation)
+    advance_rounds(simulation)
+
+    swap(simulation, disks)
+
+    assert values(get(simulation, "b", b"k", r=3)) == {b"v"}
+
+
 def join(simulation):
     simulation.start("d", "a")
     simulation.run_until(lambda: all_own(simulation) and not any(cluster_invariants.hints_drained(simulation)))

@@ -43,6 +43,8 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
     """
     if not partition.owned or partition.reason == POWER_CUT:
         return False
+    if len(placement.layout_members) == 1 and partition.reason not in EMPTY_STARTS:
+        return False  # The layout may be as old as the copy. The recovery is repeated under the next one.
     w = max(2, w_min)
     if has_all_writes(partition, placement, w):
         return False
