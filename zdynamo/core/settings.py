@@ -41,6 +41,8 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
     whole_context_bytes: int = 1_024  # A longer clock is shortened in contexts. Only simulations change this.
     page_bytes: int = 256 * 2**10  # Of a transfer. Only simulations change this and the next limit.
     range_records: int = 16  # Per digest of a transfer. One differing record causes its whole range to be sent.
+    # How long a receiving node may be down, or make no progress, before its transfers can be rolled back.
+    rollback_ms: int = 60_000  # Only simulations change this.
 
 
 class MembershipTiming(Struct, frozen=True, kw_only=True):

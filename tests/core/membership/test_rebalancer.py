@@ -7,8 +7,9 @@ from support.nodes import PARTITIONS, layout_changing, layout_of, member
 from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import SavedMembership, StopNode
 from zdynamo.core.membership.membership import HAS_LEFT
-from zdynamo.core.membership.rebalancer import FULL_MS, ROLLBACK_MS, STABLE_MS, Obstacles
+from zdynamo.core.membership.rebalancer import FULL_MS, STABLE_MS, Obstacles
 from zdynamo.core.ring.layout import with_reads_moved
+from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.cluster import Constants
 from zdynamo.protocol.layouts import Ballot, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
@@ -93,7 +94,7 @@ def test_a_change_is_rolled_back_when_a_receiver_stays_down() -> None:
     a.rumor(member("b"))
     a.run(3 * STABLE_MS, "b", lacking=1)
 
-    a.run(2 * ROLLBACK_MS)
+    a.run(2 * NodeLimits().rollback_ms)
 
     assert a.decided == ["taking", "rest", "rest"]  # The last layout only ends the pending placement.
     assert a.view.layout.owners == ((a.id,),) * 16
@@ -106,7 +107,7 @@ def test_other_receivers_continue_when_one_stays_down() -> None:
     a.run(3 * STABLE_MS, "b", "c", lacking=1)
     before = {owner for owners in a.view.layout.other_owners for owner in owners}
 
-    a.run(2 * ROLLBACK_MS, "b", lacking=1)
+    a.run(2 * NodeLimits().rollback_ms, "b", lacking=1)
 
     after = {owner for owners in a.view.layout.other_owners for owner in owners}
     assert (a.decided, before, after) == (["taking", "taking"], {"b", "c"}, {"b"})
@@ -127,7 +128,7 @@ def test_a_change_survives_a_short_outage_of_a_receiver() -> None:
     a.rumor(member("b"), member("c"))
     a.run(3 * STABLE_MS, "b", "c", lacking=1)
 
-    a.run(ROLLBACK_MS // 2, "b", lacking=1)
+    a.run(NodeLimits().rollback_ms // 2, "b", lacking=1)
 
     assert a.decided == ["taking"]
 
@@ -137,7 +138,7 @@ def test_a_change_is_rolled_back_immediately_if_a_down_receiver_blocks_writes() 
     a.rumor(member("b"))
     a.run(3 * STABLE_MS, "b", lacking=1)
 
-    a.run(ROLLBACK_MS // 2)
+    a.run(NodeLimits().rollback_ms // 2)
 
     assert a.decided == ["taking", "rest", "rest"]  # The last layout only ends the pending placement.
 

@@ -29,7 +29,6 @@ from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS
-from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import Absent, DescribeNode, Found, OutcomeUnknown, QuorumNotMet
@@ -205,7 +204,7 @@ def test_a_page_cannot_reach_an_invalid_key(reached: bytes) -> None:
 def test_a_transfer_whose_ranges_all_match_is_not_stalled() -> None:
     node = newcomer()
 
-    for key in keys_in(node.recovering[0], 2 * STALL_MS // 4_000):
+    for key in keys_in(node.recovering[0], 2 * NodeLimits().rollback_ms // 4_000):
         node.tick(4_000)
         node.gets(last=False, reached=key)
 

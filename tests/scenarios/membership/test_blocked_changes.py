@@ -3,7 +3,6 @@
 import pytest
 from support.scenarios import all_own, cluster, get, put, request_id, send_request, stored_values, values
 
-from zdynamo.core.transfer.progress import STALL_MS
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.protocol.client import ChangeMember, DescribeNode, MemberChanged, Refused
 
@@ -123,7 +122,7 @@ def test_a_stalled_joiner_is_rolled_back_only_when_another_change_waits():
     simulation = filled("abc")
     drop_pages_to(simulation, "d")
     begin_join(simulation, "d")
-    simulation.run(STALL_MS + 10_000)
+    simulation.run(simulation.limits.rollback_ms + 10_000)
     assert not owners(simulation)
     assert "no progress" in notices(simulation, "d")
 

@@ -74,7 +74,9 @@ class Membership:
         self._id_conflict = IdConflict(self.cluster, now.monotonic_ms)
         self._listens_until_ms = now.monotonic_ms + timing.listen_ms if saved.cluster else 0
         self._paxos = LayoutPaxos(self.cluster, random)
-        self._rebalancer = Rebalancer(self.cluster, self._paxos, self.detector, now.monotonic_ms)
+        self._rebalancer = Rebalancer(
+            self.cluster, self._paxos, self.detector, profile.limits.rollback_ms, now.monotonic_ms
+        )
         self._amendments = Amendments(self.cluster, self._paxos)
         self._upgrade = LevelUpgrade(self.cluster)
         self._leaves_at_ms: int | None = None

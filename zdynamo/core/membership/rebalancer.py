@@ -69,17 +69,19 @@ QUERY_MS = 100  # The interval between progress queries to a member with remaini
 POLL_MS = 500  # The interval between queries to a member that is stuck, or whose leave waits.
 STABLE_MS = 1_000  # How long membership must be stable, so that concurrent joins become one change.
 TAKEOVER_MS = 5_000  # Time without progress after which the next owner takes over.
-ROLLBACK_MS = 60_000  # How long a receiving node may be down before its transfers are rolled back.
 
 
 class Rebalancer:
     """Plans a layout change, and proposes each step once its preconditions are met."""
 
-    def __init__(self, cluster: ClusterState, paxos: LayoutPaxos, detector: FailureDetector, now_ms: int) -> None:
+    def __init__(
+        self, cluster: ClusterState, paxos: LayoutPaxos, detector: FailureDetector, rollback_ms: int, now_ms: int
+    ) -> None:
         self.is_idle = False  # Nothing can become due until the next view, for which the caller resets this flag.
         self._cluster = cluster
         self._paxos = paxos
         self._detector = detector
+        self._rollback_ms = rollback_ms
         self._reports: dict[NodeId, LayoutStatusResponse] = {}  # Progress reports under the current layout.
         self._down_since_ms: dict[NodeId, int] = {}
         self._obstacles = Obstacles()
@@ -297,7 +299,7 @@ class Rebalancer:
         ring = ring_of(layout)
         receivers = _receivers(ring)
         failed = receivers - {member.id for member in self._desired}
-        failed |= {node for node in receivers if now_ms - self._down_since_ms.get(node, now_ms) > ROLLBACK_MS}
+        failed |= {node for node in receivers if now_ms - self._down_since_ms.get(node, now_ms) > self._rollback_ms}
         busy = {member for member, report in self._reports.items() if report.lacking}
         stalled = self._obstacles.stalled & busy
         if stalled and not self._is_change_waiting(ring):

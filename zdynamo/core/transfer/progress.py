@@ -12,8 +12,6 @@ from zdynamo.core.transfer.fetch import PartitionTransfers
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 
-STALL_MS = 60_000  # A node that has work and makes no progress for this long is stalled.
-RETRY_MS = 60_000  # A stalled node accepts no new work for this long after a rollback.
 SPACE_FACTOR = 2  # A new attempt requires this multiple of the space that the failed attempt used.
 
 
@@ -40,9 +38,10 @@ class SpaceCheck:
 
 
 class StallCheck:
-    """Decides whether the node has stopped making progress."""
+    """Decides whether the node has made no progress for `stall_ms`. After a rollback, it stays stalled for as long."""
 
-    def __init__(self) -> None:
+    def __init__(self, stall_ms: int) -> None:
+        self._stall_ms = stall_ms
         self._layout = self._remaining = self._done = self._skipped = 0
         self._progressed_at_ms = self._retry_at_ms = 0
         self._is_stalled = False
@@ -53,13 +52,13 @@ class StallCheck:
         A transfer that skips a record starts again, so after a skip only a completed partition counts as progress.
         """
         if self._is_stalled and layout != self._layout:
-            self._retry_at_ms = now_ms + RETRY_MS
+            self._retry_at_ms = now_ms + self._stall_ms
         if not remaining or remaining != self._remaining:
             self._progressed_at_ms, self._skipped = now_ms, skipped
         elif done != self._done and skipped == self._skipped:
             self._progressed_at_ms = now_ms
         self._layout, self._remaining, self._done = layout, remaining, done
-        self._is_stalled = now_ms - self._progressed_at_ms >= STALL_MS
+        self._is_stalled = now_ms - self._progressed_at_ms >= self._stall_ms
         return self._is_stalled or now_ms < self._retry_at_ms
 
 
@@ -71,7 +70,7 @@ class LayoutProgress(Service):
         self._transfers = transfers
         self._cleanup = cleanup
         self._space = SpaceCheck()
-        self._stall = StallCheck()
+        self._stall = StallCheck(self._limits.rollback_ms)
 
     def handlers(self) -> Handlers:
         return {LayoutStatusRequest: self.on_request}
@@ -98,7 +97,8 @@ class LayoutProgress(Service):
             amount = f" until {required // 2**20 + 1} MiB are free" if required else ""
             yield f"too little disk space to receive partitions{amount}: free space or enlarge the disk"
         if progress.is_stalled:
-            yield f"moving partitions made no progress for {STALL_MS // 1000} s: check this node's log and its links"
+            seconds = self._limits.rollback_ms // 1000
+            yield f"moving partitions made no progress for {seconds} s: check this node's log and its links"
         if obstacle := _leave_obstacle(self._placement):
             yield f"cannot leave, because {obstacle}"
 
