@@ -13,7 +13,7 @@ from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6
 from generate.wire import ROOTS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
 
-from zdynamo.protocol.levels import MESSAGE_LEVELS, NEWEST_LEVEL, FeatureLevel
+from zdynamo.protocol.levels import GROUPS_LEVEL, MESSAGE_LEVELS, NEWEST_LEVEL, FeatureLevel
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.simulation.runs import RUNS, RunPlan
 from zdynamo.simulation.upgrades import SimulatedUpgrade
@@ -243,8 +243,10 @@ class LateUpgrade(SimulatedUpgrade):
 
 @pytest.mark.parametrize("seed", range(1, 3))
 @pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(list(RELEASES)[1:], UPGRADED_KINDS)])
-def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(version, kind, seed):
+def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(monkeypatch, version, kind, seed):
     level, schema, *_ = RELEASES[version]
+    if level < GROUPS_LEVEL:  # A run may choose its buckets before `LateUpgrade` lowers its level.
+        monkeypatch.setattr("zdynamo.simulation.run_base.GROUPED_RATIO", 0)
     size = {"nodes": 3, "seconds": 6} if seed == 1 else {"nodes": 4}
     faults = tuple(fault for fault in RunPlan(seed=seed).faults if fault != "pause-all")  # It can suppress all traffic.
     run = RUNS[kind](RunPlan(seed=seed, kind=kind, faults=faults, **size), None)

@@ -5,10 +5,10 @@ import traceback
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from random import Random
-from typing import Literal
+from typing import Literal, cast
 
 from msgspec import Struct, field
 from msgspec.structs import replace
@@ -31,7 +31,8 @@ from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS, minority_clocks
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
-from zdynamo.simulation.faults.schedule import FaultKind, FaultRecord, FaultSchedule
+from zdynamo.simulation.faults.members import FAILED_JOINS
+from zdynamo.simulation.faults.schedule import FaultKind, FaultRecord, FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.sites import LASTING_SITE_KINDS, SITE_KINDS, place_in_sites
 from zdynamo.simulation.faults.votes import VOTE_KINDS
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
@@ -51,6 +52,7 @@ BOOTSTRAPPED_MS = 60  # The first node has bootstrapped the cluster by this time
 FORMING_MS = 20_000
 CONVERGENCE_MS = 240_000  # Time allowed after healing. A clock that stepped back is distrusted for a minute.
 REAPED_MS = 900_000  # An owner whose clock stepped back may delay reaping by ten minutes.
+ROLLBACK_MS = 500  # In the runs that begin with a failed join. The default outlasts every fault.
 POLL_MS = 500
 FUTURE_MS = 3_000
 # Some runs set these so low that nodes are right to refuse calls. Availability is checked with their defaults.
@@ -91,6 +93,7 @@ class Run(ABC):
     pace: float = 1  # Scales the duration of the steps of the upgrade and the backup.
     oldest_level = BUCKETS_LEVEL  # The lowest feature level that supports the workload.
     availability_ratio: float = 1  # The share of runs with short faults that also get a lasting one.
+    failed_join_ratio = 0.5  # The share of runs whose faults begin with an additional join that fails.
     durability = "always"  # The `storage.durability` of every node.
 
     def __init__(
@@ -110,6 +113,16 @@ class Run(ABC):
         shorten_contexts(simulation, plan, self.coverage)
         _time_fsyncs(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
+        self._failed_join = self._plan_failed_join()
+
+    def _plan_failed_join(self) -> str:
+        """Return the failed join with which this seed's faults begin, or "". Such a run rolls back transfers early."""
+        random = Random(f"failed join of {self.plan.seed}")
+        allowed = [name for name in FAILED_JOINS if name in self.plan.faults]
+        if not allowed or random.random() >= self.failed_join_ratio:
+            return ""
+        self.simulation.limits = replace(self.simulation.limits, rollback_ms=ROLLBACK_MS)
+        return random.choice(allowed)
 
     def _has_groups(self) -> bool:
         """Return True if this seed's workload uses grouped buckets from the start."""
@@ -142,6 +155,8 @@ class Run(ABC):
             self._check_healed()
             self.violations += [*cluster_invariants.answered_once(simulation), *cluster_invariants.no_crash(simulation)]
         operations = Counter(self.outcomes())
+        self.coverage.update(self.faults.coverage)
+        _count_rollbacks(simulation, self.coverage)
         if self.backup.made and not self.violations:
             with self._reporting_errors():
                 self.upgrade.abandon()
@@ -195,6 +210,9 @@ class Run(ABC):
 
     def _begin_faults(self, for_ms: int) -> None:
         """Inject faults for a period, and start the upgrade and the backup during it."""
+        if self._failed_join:
+            with suppress(FaultSkipped):
+                self.faults.later(*self.faults.inject(self._failed_join, FAILED_JOINS[self._failed_join]))
         self.faults.begin(for_ms)
         self.upgrade.begin(for_ms)
         self.backup.begin_after(for_ms // 3)
@@ -339,6 +357,7 @@ class ProductionRun(ABC):
             result.violations.append(Violation("no-crash", _describe_error(error)))
         result.violations += cluster_invariants.no_crash(self.simulation)
         result.violations += cluster_invariants.answered_once(self.simulation)
+        _count_rollbacks(self.simulation, result.coverage)
         result.virtual_ms = self.simulation.time_ms
         return result
 
@@ -388,6 +407,15 @@ def _time_fsyncs(simulation: Simulation, plan: RunPlan, coverage: Counter[str]) 
     slowest_ms = random.choice(SLOWEST_SYNCS_MS)
     simulation.draw_sync_ms = lambda: int(random.uniform(SYNC_MS_MIN, slowest_ms) + random.random())
     coverage[f"runs with fsyncs of up to {slowest_ms} ms"] += 1
+
+
+def _count_rollbacks(simulation: Simulation, coverage: Counter[str]) -> None:
+    """Count the rebalances that ended without moving any reads."""
+    decided = (event.fields for _, _, event in simulation.notes if event.name == "layout.decided")
+    steps = {each["number"]: each["step"] for each in decided}
+    coverage["rebalances rolled back"] = sum(
+        step == "taking" and steps.get(cast(int, number) + 1) == "rest" for number, step in steps.items()
+    )
 
 
 def enough_partitions(wanted: int, nodes: int, n: int = 3) -> int:

@@ -29,11 +29,11 @@ CHUNK = 4  # Maximum seeds sent to a worker at a time.
 VIOLATIONS_MAX = 5  # Maximum violations printed per run.
 FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simulator for the help text.
     "kill, kill-in-turn, pause, pause-in-turn, pause-all, outage, restart, slow-start,"
-    " join, leave, remove, replace, replaced-wakes, reweigh,"
+    " join, cancelled-join, killed-join, stalled-join, leave, remove, replace, replaced-wakes, reweigh,"
     " loss, duplicate, delay, slow-link, bandwidth, one-way, isolate, halves, bridge, slow-disk, full-disk, "
     "broken-disk, power-cut, truncated-log, unreadable-range, lost-disk, old-copy, snapshot, skew, jump, all-clocks, "
-    "stall-accept, vote-and-lose-disk, blackout, lost-majority, site-outage, site-isolate, site-loss, reprioritize, "
-    "minority-clocks, "
+    "stall-accept, vote-and-lose-disk, blackout, stalled-blackout, lost-majority, "
+    "site-outage, site-isolate, site-loss, reprioritize, minority-clocks, "
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
     "long-site-outage, long-site-isolate"
 )

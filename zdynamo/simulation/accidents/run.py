@@ -1,7 +1,8 @@
 """A seeded run in which several nodes start empty, and their disks or backups return later, in any order.
 
 Clients write and delete, tombstones are reaped, and nodes join meanwhile. Every write that is still on a disk must be
-readable afterwards. Finally, one stale disk returns to the recovered cluster, and must revive no deleted key.
+readable afterwards. Then one stale disk returns to the recovered cluster, and must revive no deleted key.
+Finally, a node with an old layout misplaces the keys of a grouped bucket, and must move them.
 """
 
 from functools import partial
@@ -19,6 +20,7 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import format_trace
 from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.faults.members import CANCELLED_JOIN, cancel_join
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.workload import BUCKETS
 from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, ProductionRun, RunPlan, enough_partitions
@@ -63,6 +65,7 @@ class AccidentRun(ProductionRun):
         self._work()
         victims = self._random.sample(self._names, max(2, len(self._names) - self._random.choice((1, 1, 2))))
         backups = {name: self._back_up(name) for name in victims if self._toss_coin()}
+        self._perhaps_cancel_join()
         self._perhaps_join()
         disks = self._start_empty(victims) | backups
         owners = cluster_invariants.owners_by_partition(self.simulation)
@@ -73,6 +76,8 @@ class AccidentRun(ProductionRun):
         self._recover()
         self._read_all()
         self._return_one_stale_disk()
+        self._read_all()
+        self._write_under_old_layout()
         self._read_all()
 
     def _start_empty(self, victims: list[str]) -> dict[str, Disk]:
@@ -119,6 +124,32 @@ class AccidentRun(ProductionRun):
         self._wait_for([*CONVERGED, cluster_invariants.reaped])
         self._restart(name, stale, fault="old-copy")
         self._wait_for(CONVERGED)
+
+    def _write_under_old_layout(self) -> None:
+        """Write to a grouped bucket through an isolated node whose layout predates it. The node misplaces the keys."""
+        simulation = self.simulation
+        name = self._random.choice(self._names)
+        disk = simulation.disks[name]
+        old_membership = disk.kept
+        self._workload.create_late_bucket()
+        self._wait_for(CONVERGED)
+        disk.kept = old_membership
+        simulation.network.isolate(name, simulation.disks)
+        self._restart(name, disk, fault="old-layout")
+        node = simulation.nodes[name].node
+        simulation.run_until(lambda: not node.clock_monitor.refusal)
+        self._workload.write_to_late_bucket(only_at=name)
+        self._wait_for([])
+        simulation.network.heal()
+        self._wait_for(CONVERGED)
+        self._result.coverage["records relocated"] = node.counters["buckets.records_relocated"]
+
+    def _perhaps_cancel_join(self) -> None:
+        if self._toss_coin():
+            self._restart("new", self._make_disk("new"), fault=CANCELLED_JOIN)
+            cancel_join(self.simulation, "new")
+            self._work()
+            self.simulation.run_until(lambda: "new" not in self.simulation.disks, CONVERGENCE_MS)
 
     def _perhaps_join(self) -> None:
         if self._toss_coin():

@@ -4,20 +4,23 @@ from functools import partial
 from random import Random
 
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
-from zdynamo.client.api.validation import make_delete, make_get, make_put
+from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.quarantine import ROUND_BYTES
-from zdynamo.protocol.client import Absent, DataRequest, Found
+from zdynamo.protocol.client import Absent, ChangeBucket, DataRequest, Found
 from zdynamo.protocol.request_types import SUCCESS_RESPONSES
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import Line
 from zdynamo.simulation.run_base import RunResult
+from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 LINEARIZABLE = "linearizable"
+LATE = "late"  # A grouped bucket that is created at the end of the run.
+LATE_KEYS = 8
 DEADLINE_MS = 1_000
 TTL_MS = 100
 
@@ -53,6 +56,16 @@ class AccidentWorkload:
     def delete(self, key: Key) -> None:
         self._change(key, make_delete(key[1], key[0]), label=None)
 
+    def create_late_bucket(self) -> None:
+        request = ChangeBucket(UNSENT, "", 0, LATE, "create", grouped=True)
+        self.client.ask(request, DEFAULT_DEADLINE_MS, lambda _: None)
+
+    def write_to_late_bucket(self, *, only_at: str) -> None:
+        """Write the keys of one group with W=1, through the named node."""
+        for number in range(LATE_KEYS):
+            key = b"group/%d" % number
+            self._change((LATE, key), make_put(key, ("", key), LATE, w=1), label=key, address=f"{only_at}:client")
+
     def read(self, key: Key, *, is_final: bool = False) -> None:
         """Read a key. A final read must return its last write, and so must any linearizable read that succeeds."""
         judge = partial(self._judge_read, key, self.labels.pop(key), is_final=is_final)
@@ -77,6 +90,8 @@ class AccidentWorkload:
             self.lines.append((key, (self._simulation.time_ms, f"  {what}")))
             label = self.labels.get(key)
             before = self._simulation.disks[name].store.get_committed(changed)
+            if changed != storage_key and not stored and staged.get(storage_key):
+                self._result.coverage["records restored from quarantine"] += 1
             if label is not None and _contains(before, label) and not self._is_stored(key, label):
                 description = f"{name} discarded the last copy of a write at {self._simulation.time_ms} ms"
                 self._result.violations.append(Violation("last-copy", description, key))
@@ -88,13 +103,13 @@ class AccidentWorkload:
             _contains(store.get(at), label) for store in stores for at in (storage_key, QUARANTINE + storage_key)
         )
 
-    def _change(self, key: Key, request: DataRequest, label: bytes | None) -> None:
+    def _change(self, key: Key, request: DataRequest, label: bytes | None, address: str = "") -> None:
         def record(outcome: Outcome) -> None:
             if self._count(key, "delete" if label is None else "write", outcome):
                 self.labels[key] = label
 
         self.labels.pop(key, None)
-        self.client.ask(request, DEADLINE_MS, record)
+        self.client.ask(request, DEADLINE_MS, record, only_at=address)
 
     def _judge_read(self, key: Key, label: bytes | None, outcome: Outcome, *, is_final: bool) -> None:
         self.labels[key] = label

@@ -44,7 +44,7 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.clocks import expiry_tolerance_ms
 from zdynamo.simulation.faults.reachability import Reachability
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
-from zdynamo.simulation.faults.votes import LOST_MAJORITY
+from zdynamo.simulation.faults.votes import LOST_MAJORITY, STALLED_BLACKOUT
 from zdynamo.simulation.run_base import (
     CONVERGENCE_MS,
     FORMING_MS,
@@ -104,7 +104,7 @@ class ConvergentRun(Run):
             simulation.timing = replace(simulation.timing, heartbeat_ms=600, ping_ms=1_500)
         self.durability = random.choice(("always", "interval"))
         # These faults would destroy more replicas than the durability guarantee tolerates.
-        excessive = {LOST_MAJORITY} if self.durability == "always" else {LOST_MAJORITY, "blackout"}
+        excessive = {LOST_MAJORITY} if self.durability == "always" else {LOST_MAJORITY, "blackout", STALLED_BLACKOUT}
         chosen = choose_fault_kinds(plan, random, excluded=excessive)
         faults = FaultSchedule(simulation, self._fork(), chosen, losses=w - 1, lanes=LANES, pace=FAULT_PACE)
         super().__init__(plan, random, simulation, faults, count)

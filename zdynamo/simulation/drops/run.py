@@ -62,6 +62,7 @@ class DropRun(Run):
     pace = PACE / 2
     oldest_level = DROP_LEVEL
     availability_ratio = 0.1
+    failed_join_ratio = 0.7  # The mix has few of these runs.
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         random = self._random = Random(plan.seed)

@@ -2,25 +2,20 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Literal, get_args
+from typing import Any, get_args
 
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
-from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
-from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
-from zdynamo.simulation.faults.replacement import replaced_node_wakes
+from zdynamo.simulation.faults.members import JOINING, MEMBER_KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.node import PausePoint
 
 REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
-MEMBERS_MAX = 10  # After the first join of a run, no node joins a cluster of this size.
 START_DELAYS_MS = (5_000,) * 9 + (60_000,)  # Upper limits. The long ones are costly to simulate.
 METADATA_RATIO = 0.4  # The share of unreadable ranges that may include metadata.
-JOINING = "joining"
-CHANGE_RETRY_MS = 1_000
 ALL_PAUSED = "all paused"
 DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # These can delay detecting a reverted node.
 DETECTED_WITHIN_MS = 1_000  # The detection limit without those disturbances. It normally takes milliseconds.
@@ -126,120 +121,6 @@ def _slow_start(faults: FaultSchedule) -> ActiveFault:
 
     simulation.at(simulation.time_ms + delay_ms, launch)
     return ActiveFault(f"{name}, {delay_ms} ms", delay_ms)
-
-
-def _join(faults: FaultSchedule) -> ActiveFault:
-    names = sorted(faults.simulation.disks)
-    faults.claim(JOINING)
-    if faults.joined and len(names) >= MEMBERS_MAX:
-        raise FaultSkipped
-    faults.joined += 1
-    name = f"j{faults.joined}"
-    if faults.simulation.network.round_trips_ms:
-        faults.simulation.inherit_site(name, faults.random.choice(names))
-    faults.simulation.start(name, *names)
-    return ActiveFault(name, 1_000)
-
-
-def _leave(faults: FaultSchedule) -> ActiveFault:
-    """Decommission a node. It exits once the cluster no longer needs it."""
-    simulation = faults.simulation
-    if _staying_count(faults) <= simulation.n or simulation.limits.w > simulation.n:
-        raise FaultSkipped
-    name = faults.victim()
-    if name in faults.leaving or not _request_change(faults, name, "leave"):
-        raise FaultSkipped
-    faults.leaving.add(name)
-    return ActiveFault(name, 1_000)
-
-
-def _remove(faults: FaultSchedule) -> ActiveFault:
-    """Kill a node permanently, and remove it once the other nodes mark it down."""
-    simulation = faults.simulation
-    if _staying_count(faults) <= simulation.n or faults.gone:  # A layout change needs a majority of the owners.
-        raise FaultSkipped
-    name = faults.victim(losing=True)
-    node = _id_of(faults, name)
-    faults.kill(name, losing=True)
-    faults.gone[name] = node
-
-    def end() -> None:
-        simulation.lose_disk(name)
-        faults.leaving.discard(name)
-        _until_removed(faults, name, node)
-
-    return ActiveFault(name, faults.span(1_000, 4_000), end)
-
-
-def _replace(faults: FaultSchedule) -> ActiveFault:
-    """Kill a node permanently, and replace it with a new machine."""
-    simulation = faults.simulation
-    name = faults.victim(losing=True)
-    if name in faults.leaving:
-        raise FaultSkipped
-    node = _id_of(faults, name)
-    faults.kill(name, losing=True)
-
-    def end() -> None:
-        others = sorted(other for other in simulation.disks if other != name)
-        simulation.lose_disk(name)
-        faults.down.discard(name)
-        faults.losing.discard(name)
-        simulation.inherit_site(f"{name}'", name)
-        simulation.start(f"{name}'", *others, replaces=node)
-
-    return ActiveFault(f"{name} by {name}'", faults.span(1_000, 4_000), end)
-
-
-def _reweigh(faults: FaultSchedule) -> ActiveFault:
-    """Restart a node with a random weight."""
-    name = faults.victim()
-    simulation = faults.simulation
-    weight = simulation.weights[name] = faults.random.randint(1, 3)
-    faults.down.add(name)
-    simulation.stop(name)
-    return ActiveFault(f"{name}, weight {weight}", faults.span(10, 1_000), partial(faults.up, name))
-
-
-def _staying_count(faults: FaultSchedule) -> int:
-    """Count the nodes that neither leave nor await removal. Layouts omit a new node that is down, and so does this."""
-    simulation = faults.simulation
-    placements = [node.node.placement for node in simulation.nodes.values() if node.node.placement]
-    owners = {placement.name_of(member) for placement in placements for member in placement.layout_members}
-    return len(owners.union(simulation.nodes).intersection(simulation.disks).difference(faults.leaving, faults.gone))
-
-
-def _id_of(faults: FaultSchedule, name: str) -> NodeId:
-    view = faults.simulation.nodes[name].view
-    if view is None:
-        raise FaultSkipped
-    return view.me.id
-
-
-def _request_change(faults: FaultSchedule, name: str, action: Literal["leave", "remove"], node: NodeId = "") -> bool:
-    """Send a membership change request to a random running node. Return False if no node is running."""
-    simulation = faults.simulation
-    running = sorted(simulation.nodes)
-    if not running:
-        return False
-    request = faults.random.getrandbits(128).to_bytes(16, "big")
-    change = ChangeMember(request, "", node or _id_of(faults, name), action, force=True)
-
-    def repeat_refused_leave(answer: ClientAnswer) -> None:
-        """Act as an operator would, because a node refuses a leave while it takes a slow member for down."""
-        if action == "leave" and isinstance(answer, Refused) and " is down" in answer.reason:
-            simulation.at(simulation.time_ms + CHANGE_RETRY_MS, _request_change, faults, name, action, change.member)
-
-    simulation.request(faults.random.choice(running), change, repeat_refused_leave)
-    return True
-
-
-def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
-    """Request the removal repeatedly, because a node refuses it until it has marked the member down."""
-    views = [each.view for each in faults.simulation.nodes.values()]
-    if any(view is None or any(member.record.id == node for member in view.members) for view in views) or not views:
-        _request_change(faults, name, "remove", node)
-        faults.simulation.at(faults.simulation.time_ms + CHANGE_RETRY_MS, _until_removed, faults, name, node)
 
 
 def _disturb(faults: FaultSchedule, setting: str, values: tuple[Any, ...], description: str) -> ActiveFault:
@@ -487,12 +368,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "outage": _outage,
     "restart": _restart,
     "slow-start": _slow_start,
-    "join": _join,
-    "leave": _leave,
-    "remove": _remove,
-    "replace": _replace,
-    "replaced-wakes": replaced_node_wakes,
-    "reweigh": _reweigh,
+    **MEMBER_KINDS,
     "loss": partial(_disturb, setting="loss", values=(0.01, 0.05, 0.2), description="{:.0%} of messages"),
     "duplicate": partial(_disturb, setting="duplication", values=(0.05, 0.2, 0.5), description="{:.0%} of messages"),
     "delay": partial(

@@ -5,6 +5,7 @@ or a power cut, therefore starts only while fewer than W-1 nodes are down, losin
 [exemption: lost-copies]
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from random import Random
 
@@ -72,6 +73,7 @@ class FaultSchedule:
         self.simulation = simulation
         self.random = random
         self.log: list[FaultRecord] = []
+        self.coverage: Counter[str] = Counter()  # The rare events that faults have caused.
         self.clock_errors: list[ClockError] = []
         self.down: set[str] = set()  # kept down by a fault
         self.reversions: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.

@@ -5,7 +5,8 @@ from itertools import combinations
 from random import Random
 
 from zdynamo.core.ring.ring import ring_of
-from zdynamo.simulation.faults.kinds import JOINING, bad_links
+from zdynamo.simulation.faults.kinds import bad_links
+from zdynamo.simulation.faults.members import JOINING
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultKind, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation

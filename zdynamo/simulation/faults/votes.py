@@ -9,6 +9,9 @@ from zdynamo.simulation.faults.schedule import ActiveFault, FaultKind, FaultSche
 from zdynamo.simulation.simulator import FrameFilter
 
 STALLED_RATIO = 0.6  # The share of `Accept` messages that are delayed.
+STALLED_BLACKOUT = "stalled-blackout"
+STALLED_DISKS_MS = 500  # Long enough for a proposer to turn to the fast voters.
+STALLED_BLACKOUT_MS = 2 * STALLED_DISKS_MS
 LOST_MAJORITY = "lost-majority"
 LOST_MAJORITY_RATIO = 0.15  # The fault is usually skipped, because it makes the rest of a run unavailable.
 
@@ -59,6 +62,30 @@ def _blackout(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(", ".join(sorted(names)), faults.span(100, 3_000), partial(faults.up_all, names))
 
 
+def _stalled_blackout(faults: FaultSchedule) -> ActiveFault:
+    """Stall all disks but one, or two at N=5. Cut the power of all machines, and restart those with fast disks last.
+
+    A write that was acknowledged before a majority had fsynced it is then missing from the first quorum.
+    """
+    simulation = faults.simulation
+    fast = [faults.victim() for _ in range(simulation.n // 2)]
+    stalled = {name: node.disk for name, node in sorted(simulation.nodes.items()) if name not in fast}
+    faults.claim(*stalled)
+    for disk in stalled.values():
+        disk.sync_ms = STALLED_BLACKOUT_MS
+
+    def cut_power() -> None:
+        names = sorted(simulation.disks.keys() & {*fast, *stalled})  # Some may have left.
+        for name in names:
+            simulation.cut_power(name)
+            simulation.disks[name].sync_ms = 0
+        faults.down.update(fast)
+        faults.up_all(name for name in names if name not in fast)
+
+    faults.later(STALLED_DISKS_MS, cut_power)
+    return ActiveFault(f"all disks but {', '.join(fast)}", STALLED_BLACKOUT_MS, partial(faults.up_all, fast))
+
+
 def _lose_majority(faults: FaultSchedule) -> ActiveFault:
     """Erase as many disks as form a majority of owners. The affected partitions must refuse requests."""
     simulation, count = faults.simulation, faults.simulation.n // 2 + 1
@@ -88,5 +115,6 @@ VOTE_KINDS: dict[str, FaultKind] = {
     "stall-accept": _stall_accepts,
     "vote-and-lose-disk": _lose_disk_after_vote,
     "blackout": _blackout,
+    STALLED_BLACKOUT: _stalled_blackout,
     LOST_MAJORITY: _lose_majority,
 }

@@ -1,9 +1,10 @@
-"""The faults of a latency run. Each impairs one node until the run ends."""
+"""The faults of a latency run. Each impairs one node until the run ends, or makes a rebalance roll back."""
 
 from collections.abc import Callable
 from functools import partial
 from random import Random
 
+from zdynamo.simulation.faults.members import CANCELLED_JOIN, cancel_join
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation
 
@@ -53,6 +54,12 @@ def _slow_down(
     return f"{name}, {'growing to ' if grows else ''}{final_ms} ms each way to its {ends}"
 
 
+def _join_and_cancel(simulation: Simulation, name: str, hosts: list[str], random: Random) -> str:
+    new = simulation.start("new", name).name
+    cancel_join(simulation, new)
+    return new
+
+
 IMPAIRMENTS: tuple[tuple[str, Impairment], ...] = (  # Each with the name that selects it in `--faults`.
     ("long-pause", _pause),
     ("long-isolate", _isolate),
@@ -61,5 +68,6 @@ IMPAIRMENTS: tuple[tuple[str, Impairment], ...] = (  # Each with the name that s
     ("slow-node", partial(_slow_down, affects_clients=False, grows=False)),
     ("slow-node", partial(_slow_down, affects_clients=True, grows=True)),
     ("slow-node", partial(_slow_down, affects_clients=False, grows=True)),
+    (CANCELLED_JOIN, _join_and_cancel),
 )
 LATENCY_FAULTS = tuple(dict(IMPAIRMENTS))

@@ -31,15 +31,15 @@ from zdynamo.simulation.faults.clocks import (
     MINORITY_CLOCKS,
     MINORITY_MS,
     expiry_tolerance_ms,
-    minority_clocks,
     undetectable_errors,
 )
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
-from zdynamo.simulation.faults.votes import LOST_MAJORITY
+from zdynamo.simulation.faults.votes import LOST_MAJORITY, STALLED_BLACKOUT, STALLED_BLACKOUT_MS
 from zdynamo.simulation.linearizable.administrator import Administrator
 from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, READ_HEAVY, LinearizablePlan, LinearizableWorkload
 from zdynamo.simulation.run_base import (
+    ALL_KINDS,
     CONVERGENCE_MS,
     REAPED_MS,
     SHORT_KINDS,
@@ -57,6 +57,8 @@ CLUSTERS = ((3, 3),) * 4 + ((3, 4),) * 3 + ((3, 5), (5, 5), (5, 5), (5, 6))  # N
 LANES = 3
 EARLY_FAULTS_RATIO = 0.15  # The share of runs whose faults begin before the bucket is created.
 SLOW_GOSSIP_RATIO = 0.6  # These runs are cheaper, and their faults usually end before a node is marked down.
+STALLED_BLACKOUT_RATIO = 0.7  # These runs begin with that fault. Later, another fault usually occupies some node.
+WARM_UP_MS = 300  # Proposers claim their terms before the disks stall.
 SETTINGS_RATIO = 0.25
 BUNDLED_EVERY = 3  # One in this many seeds runs the `BUNDLED` workload.
 BUNDLED_COMMIT_MS = (1, 20)  # Its commits take this long, so that crashes and power cuts interrupt some of them.
@@ -155,7 +157,12 @@ class LinearizableRun(Run):
         self.simulation.run_until(lambda: bool(self.simulation.views))
         for disk in self.simulation.disks.values() if self.is_bundled else ():
             disk.slow_ms = BUNDLED_COMMIT_MS
-        workload.begin(for_ms, cluster)
+        if STALLED_BLACKOUT in self.plan.faults and random.random() < STALLED_BLACKOUT_RATIO:
+            workload.begin(WARM_UP_MS + STALLED_BLACKOUT_MS + for_ms, cluster)
+            self._run_for(WARM_UP_MS)
+            self._endure(STALLED_BLACKOUT)
+        else:
+            workload.begin(for_ms, cluster)
         self._begin_faults(for_ms)
         if random.random() < SETTINGS_RATIO:
             race_ms = 100 + random.random() * for_ms
@@ -181,10 +188,7 @@ class LinearizableRun(Run):
         workload.plan = replace(workload.plan, ttls_ms=(LONG_TTL_MS,), ttl_ratio=0.5, readers=readers)
         workload.begin(MINORITY_MS + 2 * MARGIN_MS, self.observer.cluster)
         self._run_for(MARGIN_MS)
-        with suppress(FaultSkipped):
-            for_ms, end = self.faults.inject(MINORITY_CLOCKS, minority_clocks)
-            self._run_for(for_ms)
-            end()
+        self._endure(MINORITY_CLOCKS)
         return self._until([workload.scripts.finished], CONVERGENCE_MS) and not self.violations
 
     def come_to_rest(self) -> bool:
@@ -232,6 +236,13 @@ class LinearizableRun(Run):
             if place_of(each) == key
         ]
         return list(format_trace([], self.faults.log, lines))
+
+    def _endure(self, fault: str) -> None:
+        """Inject one fault, and run until it ends."""
+        with suppress(FaultSkipped):
+            for_ms, end = self.faults.inject(fault, ALL_KINDS[fault])
+            self._run_for(for_ms)
+            end()
 
     def _start_on_all_keys(self, requests: Callable[[bytes], list[DataRequest]]) -> None:
         driver = self.workload.connect(self.observer.cluster)

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from random import Random
 
+from zdynamo.simulation.faults.members import CANCELLED_JOIN, cancel_join
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.network import between
 from zdynamo.simulation.sequential.delays import until_burst_ms
@@ -12,11 +13,11 @@ from zdynamo.simulation.simulator import Simulation
 HALVES = "halves"
 KILL = "kill"
 JOIN = "join"
-OUTAGE_FAULTS = (HALVES, KILL, JOIN)
+OUTAGE_FAULTS = (HALVES, KILL, JOIN, CANCELLED_JOIN)
 
 DURATIONS_MS = (200, 1_000, 3_000, 6_000, 8_000)  # Failure detectors notice only the longer ones.
 GAPS_MS = (0, 3_000, 3_000)  # Between two outages.
-JOIN_RATIO = 0.4  # The share of runs with outages in which a node joins.
+JOIN_RATIO = 0.4  # The share of runs with outages that have each kind of join.
 NEW_NODE = "new"
 
 
@@ -28,7 +29,8 @@ class Outages:
         self._reach = reach
         self._random = random
         self._kinds = [name for name in (HALVES, HALVES, KILL) if name in allowed]
-        self.has_join = JOIN in allowed and (not self._kinds or random.random() < JOIN_RATIO)
+        self._joins = [name for name in (JOIN, CANCELLED_JOIN) if name in allowed]
+        self.has_join = bool(self._joins) and (not self._kinds or random.random() < JOIN_RATIO * len(self._joins))
         self.log: list[FaultRecord] = []
 
     def begin(self, until_ms: int) -> None:
@@ -69,7 +71,10 @@ class Outages:
 
     def _join(self, seeds: list[str]) -> None:
         self._simulation.start(NEW_NODE, *seeds)
-        self._record(JOIN, NEW_NODE, for_ms=0)
+        kind = self._random.choice(self._joins)
+        if kind == CANCELLED_JOIN:
+            cancel_join(self._simulation, NEW_NODE)
+        self._record(kind, NEW_NODE, for_ms=0)
 
     def _record(self, name: str, what: str, for_ms: int) -> None:
         now_ms = self._simulation.time_ms

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from zdynamo.client.engine.discovery import REFRESH_MS
 from zdynamo.keyspace import partition_of_storage_key
-from zdynamo.protocol.cluster import Layout
+from zdynamo.protocol.cluster import Layout, NodeId
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.connections import READ_WITHIN_MS, OneWayLink
 from zdynamo.simulation.simulator import Simulation
@@ -33,6 +33,7 @@ class Reach:
         self._simulation = simulation
         self._disruptions: list[Disruption] = []
         self._layouts: dict[int, tuple[Layout, int]] = {}  # By number, with the last time at which a node used each.
+        self._names: dict[NodeId, str] = {}  # Including the nodes that have left.
         self.clients: dict[str, str] = {}  # The node whose links each client shares, or "" if it has its own.
 
     @property
@@ -67,11 +68,11 @@ class Reach:
     def _replica_sets(self, key: Key, since_ms: int) -> list[set[str]]:
         """Return the key's old and new owners in each layout that was in use since a time."""
         simulation = self._simulation
-        names = {disk.kept.node: name for name, disk in simulation.disks.items()}
+        self._names |= {disk.kept.node: name for name, disk in simulation.disks.items()}
         for disk in simulation.disks.values():
             if layout := disk.kept.layout:
                 self._layouts[layout.number] = layout, simulation.time_ms
         partition = partition_of_storage_key(simulation.storage_key(*key))
         layouts = [layout for layout, used_ms in self._layouts.values() if used_ms >= since_ms]
         tables = [table for layout in layouts for table in (layout.owners, layout.other_owners) if table]
-        return [{names[node] for node in table[partition]} for table in tables if table[partition]]
+        return [{self._names[node] for node in table[partition]} for table in tables if table[partition]]

@@ -12,7 +12,7 @@ non-owners must forward. Each connection delivers in order. A run has some of th
 - `delay` stalls one direction of a client's or node's connection for 30 ms to 12 s, often just as a retry is sent.
 - `skew` makes each node's clock wrong by up to 40 ms.
 - `halves` divides the nodes in two for up to 8 s. Most clients reach both sides.
-- `kill` stops a node for as long, and `join` adds one.
+- `kill` stops a node for as long, and `join` adds one. After `cancelled-join`, the new node leaves again.
 """
 
 from collections import Counter
