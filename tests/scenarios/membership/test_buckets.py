@@ -25,6 +25,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Layout
 from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.protocol.linearizable import RegisterPage
 from zdynamo.protocol.peer import ReplicaRefused
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.simulator import Simulation
@@ -468,9 +469,14 @@ def test_three_owners_become_two_only_when_both_remaining_owners_can_vote() -> N
     assert isinstance(send_request(simulation, "a", leave(simulation, "b")), MemberChanged)
     simulation.run(5_000)
 
+    simulation.withheld |= {RegisterPage}
     simulation.start("c", "a", replaces="c")
+    simulation.run(10_000)
+    owner_counts = {len(owners) for owners in layout(simulation, "a").owners}
+    simulation.withheld -= {RegisterPage}
     simulation.run_until(lambda: simulation.nodes.keys() == {"a", "c"}, 20_000)
 
+    assert owner_counts == {3}
     assert not any(all_vote(simulation))
 
 
