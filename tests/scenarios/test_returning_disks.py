@@ -284,12 +284,15 @@ def test_a_copy_from_before_the_second_node_joined_lets_no_stale_disk_revive_a_k
     assert type(get(simulation, "b", b"k", r=3)) is Absent
 
 
-@pytest.mark.slow
-def test_the_disk_of_a_single_node_returns_after_its_older_copy_has_grown_into_a_cluster():
+@pytest.mark.parametrize("has_power_cut", [True, pytest.param(False, marks=pytest.mark.slow)])
+def test_the_disk_of_a_single_node_returns_after_its_older_copy_has_grown_into_a_cluster(has_power_cut):
     simulation = small_cluster("a")
     older = simulation.disks["a"].copy()
     put(simulation, "a", b"k", b"v")
     disks = swap(simulation, {"a": older})
+    if has_power_cut:
+        simulation.cut_power("a")
+        swap(simulation, dict(simulation.disks))
     grow(simulation)
     advance_rounds(simulation)
 

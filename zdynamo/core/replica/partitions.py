@@ -227,7 +227,10 @@ class Partition:
         If `proven` is false, the copy has everything that the other owners had, but writes may still be missing.
         """
         self._transition("settled")
-        self.unproven = "" if proven else self.reason
+        if proven:
+            self.unproven = ""
+        elif self.reason != POWER_CUT or not self.unproven:  # An earlier reason may still have to count as a loss.
+            self.unproven = self.reason
         self.reason, self.transfers, self.told_round = "", {}, 0
         self._save(synced=True)
 
