@@ -17,7 +17,7 @@ OUTAGE_FAULTS = (HALVES, KILL, JOIN, CANCELLED_JOIN)
 
 DURATIONS_MS = (200, 1_000, 3_000, 6_000, 8_000)  # Failure detectors notice only the longer ones.
 GAPS_MS = (0, 3_000, 3_000)  # Between two outages.
-JOIN_RATIO = 0.4  # The share of runs with outages that have each kind of join.
+JOIN_RATIO = 0.4  # The share of runs with outages in which a node joins.
 NEW_NODE = "new"
 
 
@@ -30,7 +30,7 @@ class Outages:
         self._random = random
         self._kinds = [name for name in (HALVES, HALVES, KILL) if name in allowed]
         self._joins = [name for name in (JOIN, CANCELLED_JOIN) if name in allowed]
-        self.has_join = bool(self._joins) and (not self._kinds or random.random() < JOIN_RATIO * len(self._joins))
+        self.has_join = bool(self._joins) and (not self._kinds or random.random() < JOIN_RATIO)
         self.log: list[FaultRecord] = []
 
     def begin(self, until_ms: int) -> None:
