@@ -41,6 +41,7 @@ TEST_S = 60  # Timeout per test, because a mutation may cause a hang.
 RUN_S = 600  # Timeout for all tests of a mutation. Exceeding it is inconclusive.
 NAME_LENGTH_MAX = 100  # Maximum length of a test name in the table. JSON output is not truncated.
 FAILED = re.compile(r"^(?:FAILED|ERROR) (.+?)(?: - (.*))?$", re.MULTILINE)
+UNDEFINED_NAME = ("NameError", "UnboundLocalError", "AttributeError: module")
 SUITE = "tests without a mutation"
 
 Outcome = Literal["caught", "SURVIVED", "does not apply", "could not be run"]
@@ -131,7 +132,7 @@ def run_tests(tests: Iterable[str], tree: Path) -> tuple[Outcome, str]:
             f"pytest exited with status {process.returncode}"
         ]
         return "could not be run", output[-1]
-    if (failed[2] or "").startswith(("NameError", "UnboundLocalError")):  # The test has not checked the rule.
+    if (failed[2] or "").startswith(UNDEFINED_NAME):  # The test has not checked the rule.
         return "could not be run", failed[2]
     return "caught", failed[1]
 
