@@ -13,6 +13,7 @@ class Component:
     """A part of a node, with the same lifetime. A subclass overrides the methods that it needs.
 
     Its methods take the current placement from `self._placement`, and the current time from `self._step`.
+    The node calls the methods below only on the components that `Node._build_components` lists.
     """
 
     def __init__(self, step: Step) -> None:

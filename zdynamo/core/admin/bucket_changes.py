@@ -74,7 +74,7 @@ class Edit(Struct, frozen=True):
 
 
 Response = BucketChanged | Refused | OutcomeUnknown
-Step = Response | Edit | None  # None means that the change waits.
+Action = Response | Edit | None  # None means that the change waits.
 
 
 class BucketChanges(Service):
@@ -200,7 +200,7 @@ class BucketChanges(Service):
                 self._changes.setdefault(id, Change(None, replace(request, grouped=bucket.grouped), NEVER))
                 self._unattended_due_ms[name] = self._step.now_ms + RETRY_MS
 
-    def _next_step(self, change: Change) -> Step:
+    def _next_step(self, change: Change) -> Action:
         request, current = change.request, self._buckets.entries.get(change.request.bucket)
         if change.result and change.is_final:
             return self._confirm(change, change.result)
@@ -228,7 +228,7 @@ class BucketChanges(Service):
             return Refused(request.request, TOO_MANY_BUCKETS)
         return self._check_empty(change, entry) if entry.state == "creating" else Edit(entry)
 
-    def _check_empty(self, change: Change, entry: ClusterBucket) -> Step:
+    def _check_empty(self, change: Change, entry: ClusterBucket) -> Action:
         """Add a `creating` entry once every member has reported that the bucket is empty."""
         down = self._placement.names_of_down(sorted(all_members(self._placement)))
         if down and not change.is_proposed:
@@ -239,7 +239,7 @@ class BucketChanges(Service):
             return Refused(change.request.request, _not_empty(entry, survey.occupied, self._placement))
         return Edit(entry) if _is_complete(survey, change, self._placement) else None
 
-    def _activate(self, change: Change, entry: ClusterBucket) -> Step:
+    def _activate(self, change: Change, entry: ClusterBucket) -> Action:
         """Activate a `creating` entry once every member has reported that the bucket is empty, or cancel it."""
         placement = self._placement
         survey = self._survey(change, entry.name)
@@ -262,7 +262,7 @@ class BucketChanges(Service):
         change.is_proposed = True  # Another node may complete the creation.
         return None
 
-    def _confirm(self, change: Change, entry: ClusterBucket) -> Step:
+    def _confirm(self, change: Change, entry: ClusterBucket) -> Action:
         """Respond once the live members have adopted the entry. Their reports also reveal any newer layout."""
         survey = change.survey
         if survey is None or not survey.accepts_later_layouts:

@@ -240,8 +240,9 @@ class Proposer(Service):
         """Ask the voters for their registers. A claim travels alone, because a bundled ballot may need repeating."""
         proposal.phase = "preparing"
         term = proposal.term
-        header = 0, self._placement.layout, proposal.reaping_round
-        ballot = Prepare(*header, proposal.key, term.number, term.is_held, proposal.register.stamp)
+        layout = self._placement.layout
+        stamp = proposal.register.stamp
+        ballot = Prepare(0, layout, proposal.reaping_round, proposal.key, term.number, term.is_held, stamp)
         return self._broadcast(proposal, ballot, size, may_share=may_share)
 
     def _broadcast(self, proposal: Proposal, ballot: Ballot, size: int, *, may_share: bool) -> list[Effect]:

@@ -16,6 +16,7 @@ from zdynamo.core.background.throttle import Account
 from zdynamo.core.background.timing import TIMEOUT_MS
 from zdynamo.core.events import Effect
 from zdynamo.core.peers.response_times import Numbered, ResponseTimes
+from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId
 
@@ -40,7 +41,8 @@ class Task(ABC):
     """One run of a protocol. Its scheduler calls `resume` to start it, with each response, and at `due_ms`."""
 
     timeout_ms_min = TIMEOUT_MS
-    effects: list[Effect]  # Of the step that is running the task.
+    effects: list[Effect]  # These two belong to the step that is running the task.
+    _placement: Placement
 
     def __init__(self, step: Step, account: Account, response_times: ResponseTimes) -> None:
         self._step = step
