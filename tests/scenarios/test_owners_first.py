@@ -67,24 +67,6 @@ class StarvedDriver(VirtualDriver):
             action(*arguments)
 
 
-class LateDriver(VirtualDriver):
-    """A client that runs only at intervals, so that all its timers are late."""
-
-    interval_ms = 1
-    _waiting = None
-
-    def _step(self, *events):
-        if self._waiting is None:
-            self._waiting = []
-            now_ms = self.simulation.time_ms
-            self.simulation.at(now_ms + self.interval_ms - now_ms % self.interval_ms, self._run)
-        self._waiting += events
-
-    def _run(self):
-        events, self._waiting = self._waiting, None
-        super()._step(*events)
-
-
 def slow(*values):
     return pytest.param(*values, marks=pytest.mark.slow)
 
@@ -154,27 +136,6 @@ def test_a_starved_client_uses_fallbacks_only_if_the_owners_are_silent_while_it_
     assert [type(outcome) for outcome in outcomes] == [Done]
     assert all(owners_only for _, owners_only in scene.attempts) == reaches_majority
     assert scene.db.get("k", bucket="b").value == b"v"
-
-
-@pytest.mark.slow
-def test_a_client_that_is_always_late_still_turns_to_fallbacks_in_time():
-    scene = Scene()
-    client = LateDriver(scene.cluster.simulation, tuple(scene.cluster.names), random=Random(0), hedge_after_ms=0)
-    keys = [key for key in map(str, range(600)) if set(scene.cluster.owners(key, bucket="b")) == set(scene.owners)]
-    first, *puts = [Put(b"", "", 0, "b", key.encode(), b"v", "") for key in keys]
-    outcomes = []
-    client.ask(first, deadline_ms=2_000, then=outcomes.append)
-    scene.cluster.run(300)
-    for name in scene.owners[1:]:
-        scene.cluster.pause(name)
-    client.interval_ms = 200
-
-    for put in puts:
-        client.ask(put, deadline_ms=2_000, then=outcomes.append)
-        scene.cluster.run(20)
-    scene.cluster.run(3_000)
-
-    assert [type(outcome) for outcome in outcomes] == [Done] * len(keys)
 
 
 @pytest.mark.parametrize(("age_ms", "seen_by_majority"), [(0, 1), slow(DETECTED_MS, 2)])

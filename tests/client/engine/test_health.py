@@ -9,7 +9,7 @@ from zdynamo.client.api.convergent import make_map_update, make_set_update
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
-from zdynamo.client.engine.health import OVERTAKEN_MS, HealthMonitor, NodeHealth
+from zdynamo.client.engine.health import OVERTAKEN_MS, SILENCE_MS_MIN, HealthMonitor, NodeHealth
 from zdynamo.client.engine.policy import HEDGED_NAMES_MAX
 from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.hedging import Budget
@@ -766,3 +766,17 @@ def test_a_retry_needs_no_confirmation_after_its_node_has_failed_the_first_attem
     world.run(5_000)
 
     assert (world.targets().count(A), world.outcome_types) == (2, {Done})
+
+
+def test_only_the_first_pause_of_a_client_that_is_always_late_extends_each_probe():
+    node = NodeHealth(A, up=True)
+    monitor = HealthMonitor({A: node}, CLIENT)
+
+    for sent_at_ms in (0, 1_000):
+        monitor.ping(node, sent_at_ms)
+        monitor.extend_probes(paused_ms=100)
+        monitor.extend_probes(paused_ms=100)
+
+        due_ms = sent_at_ms + 100 + SILENCE_MS_MIN
+        assert (node.has_ignored_probe(due_ms - 1), node.has_ignored_probe(due_ms)) == (False, True)
+        node.received_at_ms = due_ms
