@@ -376,6 +376,7 @@ def test_an_unwritable_output_is_a_one_line_error() -> None:
     assert done.stderr.startswith("zdynamo: ")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", CLIENT_COMMANDS, ids=" ".join)
 def test_every_command_reports_an_unreachable_node_in_one_line(arguments: list[str]) -> None:
     assert_one_line(run(*arguments, "--node", NO_NODE, "--timeout-ms", "200"), 1)

@@ -148,6 +148,7 @@ def test_threads_hold_a_lock_in_turn_with_increasing_tokens(zdynamo_cluster) -> 
     assert (db.get("unprotected", bucket="plain").value, tokens) == (12, sorted(set(tokens)))
 
 
+@pytest.mark.slow
 def test_the_renewal_thread_notices_a_deleted_key(zdynamo_cluster) -> None:
     db = zdynamo_cluster.client()
 
@@ -173,6 +174,7 @@ def test_the_renewal_thread_exits_without_waiting_for_the_next_renewal(zdynamo_c
     assert lock.held == zdynamo_cluster.client().get(end, bucket=EXACT).exists == (end == "close")
 
 
+@pytest.mark.slow
 def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> None:
     db = zdynamo_cluster.async_client()
 

@@ -3,6 +3,7 @@
 import json
 from contextlib import ExitStack
 
+import pytest
 from harness.cluster import wait_until
 from support.http_server import http_server
 
@@ -17,6 +18,7 @@ REQUESTS = {
 }
 
 
+@pytest.mark.slow
 def test_an_interrupted_write_has_an_unknown_outcome_and_a_read_is_retryable() -> None:
     with InProcessCluster() as cluster, http_server(cluster) as server, ExitStack() as connections:
         cluster.wait_until_ready()

@@ -68,6 +68,7 @@ def test_a_client_that_ends_its_input_receives_its_replies(cluster: InProcessClu
         assert client.read_until_closed() == [OK, PONG, 2]
 
 
+@pytest.mark.slow
 def test_shutdown_answers_the_commands_that_cannot_finish() -> None:
     with redis_cluster() as cluster, redis_gateway(cluster) as gateway, gateway.connect() as client:
         cluster.stop("a")

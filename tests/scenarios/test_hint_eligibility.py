@@ -66,6 +66,7 @@ def reaped(seed: int) -> ReapedKeyCluster:
     return scene
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("loses_disk_again", [False, True])
 def test_hints_stored_by_two_wiped_fallbacks_reach_the_owners(seed: int, loses_disk_again: bool) -> None:

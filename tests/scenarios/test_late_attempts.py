@@ -190,6 +190,7 @@ def test_a_late_attempt_does_not_change_the_next_ttl(sequence, late):
     assert round(ttl_ms / HOUR_MS) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sequence", ["put, delete", "delete, put", "set delete, add", "set remove, add", "map write, delete"]
 )

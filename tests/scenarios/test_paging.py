@@ -44,6 +44,7 @@ def test_ranges_return_each_key_once(groups, limit, reverse):
         assert all(len(page) == limit for page in pages[:-1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page_keys", SIZES)
 def test_listings_return_each_key_once(groups, page_keys, monkeypatch):
     monkeypatch.setattr(listing, "PAGE_KEYS", page_keys)

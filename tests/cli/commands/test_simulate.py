@@ -58,6 +58,7 @@ def test_the_digest_of_a_seed_is_the_same_in_the_table_and_in_json(capsys: pytes
     assert rows == [("7", digests["7"])]
 
 
+@pytest.mark.slow
 def test_every_fifth_seed_is_linearizable_and_exports_its_history(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

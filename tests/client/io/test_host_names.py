@@ -65,6 +65,7 @@ def test_a_connection_follows_a_dns_change() -> None:
             wait_until(lambda: client.sees(Connected(address)))
 
 
+@pytest.mark.slow
 def test_an_unresolvable_name_is_reported_and_used_once_it_resolves() -> None:
     with node("127.0.0.2") as a, FakeDns({}) as server, watched(server) as client:
         address = f"tcp://a.test:{a.address.rpartition(':')[2]}"

@@ -33,6 +33,7 @@ def serve_bytes(listener: socket.socket, words: bytes) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [GREETING + ready(b"ROUTER") + TOO_LARGE, GREETING + ready(b"PUB"), GREETING.replace(b"NULL\0", b"CURVE")],
@@ -51,6 +52,7 @@ def test_a_client_reconnects_after_another_service_used_the_address(words: bytes
         assert not client.get("k").exists
 
 
+@pytest.mark.slow
 def test_a_client_connects_when_sockets_are_available_again() -> None:
     with (
         zmq.Context() as context,

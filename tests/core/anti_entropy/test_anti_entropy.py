@@ -839,6 +839,7 @@ def test_a_repair_fails_if_a_replica_has_no_space_for_a_record():
     assert progress_of(node, run).failed == ((RECORDS_REFUSED, 1),)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2])
 @pytest.mark.parametrize("limit", ["KEYS_MAX", "SCAN_RECORDS", "SWAP_KEYS"])
 def test_one_exchange_repairs_every_key_for_all_small_sizes(limit: str, size: int, monkeypatch) -> None:

@@ -460,6 +460,7 @@ def test_a_range_contains_exactly_the_prefixed_keys_after_the_start_key(
     assert (start <= place < end) == (key.startswith(prefix) and key > after)
 
 
+@pytest.mark.slow
 @given(bucket=st.text(min_size=1, max_size=3), key=st.binary(min_size=1, max_size=4))
 def test_a_range_holds_no_other_bucket(bucket: str, key: bytes) -> None:
     start, end, _ = range_of(b"b", PARTITION)

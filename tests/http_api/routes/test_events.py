@@ -80,6 +80,7 @@ def test_a_new_layout_is_sent() -> None:
     assert after.data["layout"] > 1 and len(after.data["ids"]) == 2
 
 
+@pytest.mark.slow
 def test_subscribers_share_one_poll(http: Http, cluster: InProcessCluster) -> None:
     async def taken() -> int:
         return (await http.client.node_status(cluster.address("a"))).counters["requests.taken"]

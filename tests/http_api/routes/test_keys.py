@@ -296,6 +296,7 @@ def test_an_invalid_bucket_is_400(http: Http) -> None:
         assert http.get(f"/v1/buckets/{bucket}/keys/k").status == 400
 
 
+@pytest.mark.slow
 def test_with_too_few_nodes_a_get_is_503_with_needed_and_got_and_a_put_too() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()

@@ -86,6 +86,7 @@ def test_a_node_that_has_stopped_is_neither_alive_nor_ready() -> None:
         assert http.get("/metrics").status_and_code == (503, "no_statistics")
 
 
+@pytest.mark.slow
 def test_a_node_that_hangs_is_neither_alive_nor_ready(cluster: InProcessCluster) -> None:
     with cluster.context.socket(zmq.ROUTER) as silent, http_app(cluster) as http:
         silent.bind("inproc://silent")
@@ -95,6 +96,7 @@ def test_a_node_that_hangs_is_neither_alive_nor_ready(cluster: InProcessCluster)
         assert http.get("/readyz").status_and_code == (503, "not_ready")
 
 
+@pytest.mark.slow
 def test_a_node_that_has_not_joined_is_alive_and_not_ready(cluster: InProcessCluster) -> None:
     with refusing(cluster.context, "inproc://joining"), http_app(cluster) as http:
         http.state.node = "inproc://joining"

@@ -77,6 +77,7 @@ def test_members_are_listed_by_their_public_addresses(http: Http, cluster: InPro
     assert http.get("/members").json == sorted(cluster.addresses)
 
 
+@pytest.mark.slow
 def test_a_member_that_is_down_is_not_listed() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()

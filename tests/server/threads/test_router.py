@@ -324,6 +324,7 @@ class RecordingLog(Log):
         self.events.append((name, fields))
 
 
+@pytest.mark.slow
 def test_an_unresolvable_member_is_logged_once() -> None:
     log = RecordingLog()
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server, log=log) as node:
@@ -398,6 +399,7 @@ def test_messages_dropped_on_a_full_channel_are_counted_and_reported_later() -> 
     assert 500 <= int(received[1]) < CAPACITY  # Includes a variable number of pings.
 
 
+@pytest.mark.slow
 def test_a_large_cluster_uses_topics_for_heartbeats_and_still_receives_broadcasts() -> None:
     with leak_checked_context() as context, routing(context) as node, context.socket(zmq.XPUB) as peers:
         peers.rcvtimeo = int(WITHIN_S * 1000)
