@@ -13,6 +13,7 @@ from zdynamo import __version__
 from zdynamo.backup.jsonl import BucketLine, KeyLine, LineSettings, LineSibling
 from zdynamo.backup.manifest import BackedUpFile, Manifest
 from zdynamo.cli.watch_state import SavedState
+from zdynamo.core.coordinator.plain_writes import FOUND_NOTHING
 from zdynamo.core.integrity import scrub
 from zdynamo.core.linearizable.commands import Status
 from zdynamo.core.membership.events import SavedMembership, SavedVote
@@ -129,6 +130,7 @@ def test_internal_keys_and_stored_enums_keep_their_values():
     assert [Status[name] for name in statuses] == list(range(6))
     assert f"{convergent.ENTRY} {convergent.SLOT} {convergent.FLOOR} {markers.MARKER}" == "entry slot floor marker"
     assert lifetimes.LIFETIMES == "lifetimes"
+    assert FOUND_NOTHING == "absent"
     assert " ".join(get_args(partitions.State)) == "settled comparing quarantining quarantined dropping restoring"
     assert " ".join(get_args(MemberStatus)) == "waiting member leaving removed"
     assert " ".join(get_args(LayoutStep)) == "rest taking leaving"

@@ -92,6 +92,7 @@ def write_during_outage(client: Client) -> None:
         client.put(f"hinted-{number}", number, w=3)
     for key in DELETED:
         client.delete(key, w=3)
+    client.delete("never-written", bucket="latest", w=3)  # From release 0.7 on, this also stores a tombstone.
 
 
 def write_created_buckets(client: Client) -> dict[str, Any]:
