@@ -17,9 +17,8 @@ NOTES = {
         moved record, plus 0.4 MB of membership messages.""",
     ),
     "idle-memory": (
-        """The [cost of idle clients](../operations/sizing.md#limits-that-more-nodes-do-not-raise) is the growth in CPU
-        time and memory of three in-memory nodes in one run, after one process had opened 1,000 `Client` objects and
-        read a key with each.""",
+        """A thousand idle clients cost each node about 5% of a core and 32 MiB. This is the growth on three in-memory
+        nodes in one run, after one process had opened 1,000 `Client` objects and read a key with each.""",
     ),
     "monitoring": (
         "### CPU time of a node",
