@@ -1,4 +1,4 @@
-"""Faults never shrink a cluster below N nodes, where W would be capped."""
+"""Faults never shrink a cluster below N nodes, where W would be capped, or discard a node that it still needs."""
 
 from random import Random
 
@@ -15,3 +15,20 @@ def test_no_node_leaves_while_the_only_spare_node_awaits_its_removal():
 
     with pytest.raises(FaultSkipped):
         KINDS["leave"](faults)
+
+
+def test_a_leaving_node_keeps_its_disk_although_a_second_cluster_does_not_list_it():
+    simulation = simulate(nodes=4, partitions=2).simulation
+    faults = FaultSchedule(simulation, Random(0), KINDS, losses=1)
+    emptied, leaving, *_ = names = sorted(simulation.nodes)
+    faults.leaving.add(leaving)
+    for name in names:
+        faults.kill(name)
+    simulation.disks[emptied] = simulation.make_disk(emptied)
+    faults.up(emptied, first=True)
+    simulation.run(10_000)
+    assert [len(view.members) for view in simulation.views] == [1]
+
+    faults.up(leaving)
+
+    assert leaving in simulation.nodes

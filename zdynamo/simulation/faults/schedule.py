@@ -139,7 +139,8 @@ class FaultSchedule:
             self.up(name)
 
     def _has_left(self, name: str) -> bool:
-        views = self.simulation.views
+        """Ignore a node that is alone in its view, because it has bootstrapped a second cluster on an empty disk."""
+        views = [view for view in self.simulation.views if len(view.members) > 1]
         return bool(views) and not any(member.record.name == name for view in views for member in view.members)
 
     def kill(self, name: str, *, losing: bool = False) -> None:
