@@ -36,6 +36,12 @@ class Scene:
         self.cluster.split([self.owners[0], *self.fallbacks], self.owners[1:])
         self.cluster.run(for_ms)
 
+    def delay_other_owners(self, ms):
+        for one, other in combinations(self.cluster.names, 2):
+            if one in self.owners[1:] or other in self.owners[1:]:
+                self.cluster.delay(one, other, ms)
+        self.cluster.run(2 * DETECTED_MS)
+
     def healed_value(self):
         self.cluster.heal()
         self.cluster.wait_until_ready()
@@ -187,6 +193,27 @@ def test_puts_and_gets_tolerate_two_failed_owners(fault):
 
     assert scene.duration_ms(scene.db.put, "k", 1) < 2_000
     assert scene.db.get("k", bucket="b").value == 1
+
+
+@pytest.mark.parametrize("write", ["put", slow("set"), slow("increment with an ID")])
+def test_two_slow_owners_leave_time_for_fallbacks(write):
+    conflict, perform = WRITES[write]
+    scene = Scene(conflict)
+    db = scene.cluster.client(deadline_ms=2_000)
+    scene.delay_other_owners(1_000)
+
+    perform(db)
+
+    assert {owners_only for _, owners_only in scene.attempts} == {True, False}
+
+
+def test_a_short_deadline_does_not_shorten_the_wait_for_a_majority_of_the_owners():
+    scene = Scene()
+    scene.delay_other_owners(200)
+
+    scene.db.put("k", 1, bucket="b", deadline_ms=2_000)
+
+    assert all(owners_only for _, owners_only in scene.attempts)
 
 
 def test_two_full_disks_cost_no_further_attempt():

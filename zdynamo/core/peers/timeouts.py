@@ -82,15 +82,22 @@ class PeerTimeouts(Component):
             self._peak_ms[peer] = peak_ms
         self.quick_ms = -1 if self._peak_ms else self._timeout_ms // 2
 
-    def timeout_ms(self, peers: Collection[NodeId], size: int) -> int:
-        """Return how long to wait for all of these peers, given a record of `size` bytes."""
+    def timeout_ms(self, peers: Collection[NodeId], size: int, available_ms: int | None = None) -> int:
+        """Return how long to wait for all of these peers, given a record of `size` bytes.
+
+        `available_ms` limits the wait if a round trip exceeds it. The allowances for distance and size remain.
+        """
         timeout_ms = self._timeout_ms
+        cap_ms = TIMEOUT_FACTOR_MAX * timeout_ms
         if self._peak_ms:
             peak_ms = max((self._peak_ms.get(peer, 0.0) for peer in peers), default=0.0)
-            timeout_ms = max(timeout_ms, min(2 * int(peak_ms), TIMEOUT_FACTOR_MAX * timeout_ms))
+            timeout_ms = max(timeout_ms, min(2 * int(peak_ms), cap_ms))
         if self.round_trips.far_ms:
-            timeout_ms = max(timeout_ms, self._timeout_ms + self.round_trips.longest_ms(peers))
-            if timeout_ms > (cap_ms := TIMEOUT_FACTOR_MAX * self._timeout_ms):  # A fallback still needs time.
+            round_trip_ms = self.round_trips.longest_ms(peers)
+            timeout_ms = max(timeout_ms, self._timeout_ms + round_trip_ms)
+            if available_ms is not None and round_trip_ms > available_ms:
+                cap_ms = min(cap_ms, max(self._timeout_ms, available_ms))
+            if timeout_ms > cap_ms:  # A fallback still needs time.
                 timeout_ms = min(timeout_ms, cap_ms + max(map(self.round_trips.usual_ms, peers)))
         return timeout_ms + size // BYTES_PER_MS
 
