@@ -7,7 +7,7 @@ from support.nodes import PARTITIONS, layout_changing, layout_of, member
 from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import SavedMembership, StopNode
 from zdynamo.core.membership.membership import HAS_LEFT
-from zdynamo.core.membership.rebalancer import FULL_MS, STABLE_MS, Obstacles
+from zdynamo.core.membership.rebalancer import FULL_MS, STABLE_MS, TAKEOVER_MS, Obstacles
 from zdynamo.core.ring.layout import with_reads_moved
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import HASH_VERSION
@@ -243,3 +243,21 @@ def test_a_delayed_report_from_before_a_change_does_not_move_reads() -> None:
     a.receive("b", LayoutStatusResponse(a.view.layout.number - 1, 0, 0, 0))
 
     assert a.decided == ["taking"]
+
+
+def test_a_former_driver_learns_that_a_stall_has_ended_before_its_next_turn() -> None:
+    """Node `z` is last in the order of proposers."""
+    records = tuple(member(node) for node in "bcz")
+    saved = SavedMembership("z", "cluster", 1, Constants(16, 3, HASH_VERSION, 1), records, layout_of("bcz"))
+    z = BootstrapNode(saved, seeds=("s:1",))
+    z.run(STABLE_MS, *"bc")
+    number = z.view.layout.number
+
+    z.receive("c", LayoutStatusResponse(number, 0, 1, 0, is_stalled=True))
+    z.run(STABLE_MS, *"bc")
+    was_asked = Send("c", LayoutStatusRequest(number)) in z.effects
+    z.effects.clear()
+    z.run(2 * TAKEOVER_MS, *"bc")
+
+    assert was_asked
+    assert Send("c", LayoutStatusRequest(number)) not in z.effects

@@ -145,7 +145,7 @@ class Rebalancer:
         self._update_plan(now_ms)
         self.is_idle = self._is_balanced()
         if not self._has_turn(self._progress_ms, now_ms):
-            return []
+            return self._poll(now_ms) if self._obstacles.stuck else []  # Its next turn must not use outdated reports.
         next_layout, pending = self._next_layout(now_ms)
         if next_layout is not None:
             return self._propose(next_layout, now_ms)
