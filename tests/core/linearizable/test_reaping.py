@@ -12,7 +12,7 @@ from zdynamo.core.records.record import VersionVector
 from zdynamo.core.replica.replica import NO_COPY
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key
-from zdynamo.protocol.background import PassMessage
+from zdynamo.protocol.background import PassMessage, Reap, ReapAsk
 from zdynamo.protocol.client import Stale
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaStored, StoreReplica
@@ -118,6 +118,32 @@ def test_a_tombstone_is_reaped_although_the_term_changes_between_all_sweeps():
         owners.run(owners.get("b", b"other"), "abc")
         owners.run(owners.get("a", b"other"), "abc")
         reap(owners, for_ms=5_000)
+
+    assert stamps(owners) == [0, 0, 0]
+
+
+def next_messages(owners, leader, kind):
+    """Let one owner lead a pass until it sends messages of this kind, and return them undelivered."""
+    for _ in range(60):
+        owners.advance(1_000, leader)
+        owners.flow("abc", PASS, hold=kind)
+        if messages := owners.take("abc", kind):
+            return messages
+    pytest.fail(f"{leader} sent no {kind.__name__}")
+
+
+@pytest.mark.parametrize("proposer", "ab")
+def test_a_pass_does_not_recreate_a_tombstone_that_a_concurrent_pass_has_reaped(proposer):
+    owners = Owners(receipt_ms=5_000)
+    owners.run(owners.mutate(proposer, "delete"), "abc")
+    removals = next_messages(owners, "a", Reap)
+    asks = next_messages(owners, "b", ReapAsk)
+    owners.deliver(removals)
+    owners.flow("abc", PASS)
+    assert stamps(owners) == [0, 0, 0]
+
+    owners.deliver(asks)
+    owners.flow("abc", (*PASS, *VOTING))
 
     assert stamps(owners) == [0, 0, 0]
 

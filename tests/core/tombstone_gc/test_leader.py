@@ -143,6 +143,21 @@ def test_removal_follows_two_consecutive_round_increments() -> None:
     assert node.node.counters["reap.passes"] == 1
 
 
+def test_a_pass_does_not_repair_a_record_that_a_concurrent_pass_has_reaped() -> None:
+    node = node_with((KEY, TOMBSTONE))
+    ask = start_pass(node)
+    node.receive("b", ReapAsk(7, PARTITION, 1, 0, (ITEM,)))
+    for round in (1, 2):
+        node.receive("b", BeginRound(7, PARTITION, 1, round))
+    node.receive("b", Reap(7, PARTITION, 1, 2, (ITEM,)))
+    assert has_copy_and_entry(node) == (False, False)
+
+    node.receive("b", held_by(ask, round=2))
+    effects = node.receive("c", held_by(ask, round=2, differs=(0,)))
+
+    assert effects == []
+
+
 def test_a_pass_advances_two_rounds_past_the_highest_owner() -> None:
     node = node_with((KEY, TOMBSTONE))
     ask = start_pass(node)

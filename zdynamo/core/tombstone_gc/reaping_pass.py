@@ -9,8 +9,8 @@ An owner leads a *pass* over the dead records of one partition:
 3. The owners remove the records that are unchanged. The leader removes its copies last.
 
 A record that was read or created before a confirmation carries a round that is rejected after phase 2, so no superseded
-version can be stored again. A record that is not confirmed is repaired on all owners and left to a later pass.
-A pass also seals the buckets that are being dropped (`purge.py`).
+version can be stored again. An unconfirmed record that the leader still stores is repaired on all owners and left to a
+later pass. A pass also seals the buckets that are being dropped (`purge.py`).
 """
 
 from collections.abc import Callable
@@ -111,7 +111,8 @@ class ReapingPass(Task):
             unconfirmed.update(held.differs)
         timeout_ms = heal_timeout_ms(self._context, self._owners)
         for index, (key, _) in enumerate(items):
-            if index in unconfirmed and not is_bucket_prefix(key):
+            # Another owner's pass may have reaped the record since the request. A repair would recreate the tombstone.
+            if index in unconfirmed and self._replica.fetch(key):
                 self.effects += self._heal(key, timeout_ms)
         return _without(items, unconfirmed), rounds
 
