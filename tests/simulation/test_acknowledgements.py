@@ -77,3 +77,20 @@ def test_a_reply_requires_the_fsync_that_the_durability_promises(durability, uns
     store.sync()
 
     assert count_violations(log, w=1) == violations
+
+
+def test_an_fsync_covers_only_the_earlier_of_two_commits_in_one_millisecond():
+    store = SimulatedStore()
+    store.durability = "always"
+    store.draw_sync_ms = lambda: 3
+    durable = []
+    store.on_durable = durable.extend
+    for key in (b"before the fsync", b"during the fsync"):
+        store.put(key, b"value")
+        store.commit()
+    assert durable == []
+
+    store.syncs.now_ms += 3
+    store.commit()
+
+    assert durable == [b"before the fsync"]

@@ -12,7 +12,6 @@ from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.replica.damage import Damage
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
-from zdynamo.core.timers import NEVER
 from zdynamo.errors import StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
 from zdynamo.storage.memory import MemoryStore
@@ -132,8 +131,10 @@ class SimulatedStore(MemoryStore):
         self._report_durable()
 
     def _report_durable(self) -> None:
-        unsynced_since_ms = self._unsynced[0].at_ms if self._unsynced else NEVER
-        while self._unreported and self._unreported[0].at_ms - self.loss_window_ms < unsynced_since_ms:
+        while self._unreported:
+            is_synced = len(self._unreported) > len(self._unsynced)
+            if not is_synced and self._unreported[0].at_ms - self._unsynced[0].at_ms >= self.loss_window_ms:
+                return
             commit = self._unreported.popleft()
             if self.on_durable:
                 self.on_durable(commit.changes)
