@@ -207,6 +207,18 @@ def test_two_slow_owners_leave_time_for_fallbacks(write):
     assert {owners_only for _, owners_only in scene.attempts} == {True, False}
 
 
+@pytest.mark.slow
+def test_two_slow_owners_do_not_exhaust_the_budget_for_fallbacks():
+    scene = Scene()
+    db = scene.cluster.client(beside=scene.owners[0])
+    scene.delay_other_owners(1_000)
+
+    durations_ms = [scene.duration_ms(db.put, "k", value) for value in range(12)]
+
+    assert max(durations_ms) < 3_000
+    assert {owners_only for _, owners_only in scene.attempts} == {True, False}
+
+
 def test_a_short_deadline_does_not_shorten_the_wait_for_a_majority_of_the_owners():
     scene = Scene()
     scene.delay_other_owners(200)

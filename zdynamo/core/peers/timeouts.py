@@ -24,7 +24,7 @@ from zdynamo.protocol.peer import PeerMessage, ReplicaFetched, ReplicaRefused, R
 TIMEOUT_FACTOR_MAX = 10  # Cap on the timeout beyond the usual round trip, as a multiple of the configured timeout.
 PEAK_DECAY = 0.01  # Decay of the peak latency per faster response, for a window of about 100 responses.
 BYTES_PER_MS = 64 * 2**10  # Assumed throughput of a slow link.
-FALLBACK_SHARE = 0.1  # Fraction of requests for which a fallback may replace a peer that is not suspected.
+FALLBACK_SHARE = 0.1  # Fraction of requests for which a fallback may replace a peer that may only be overloaded.
 FALLBACK_BURST = 50.0  # Largest burst of such replacements.
 TIMEOUTS_MAX = 5  # Consecutive timeouts before a peer is reported. A pause of half a second stays below this.
 RESPONSES = (ReplicasAgreed, ReplicaStored, ReplicaFetched, ReplicaRefused)
@@ -101,12 +101,14 @@ class PeerTimeouts(Component):
                 timeout_ms = min(timeout_ms, cap_ms + max(map(self.round_trips.usual_ms, peers)))
         return timeout_ms + size // BYTES_PER_MS
 
-    def may_replace(self, *, suspect: bool) -> bool:
-        """Return True if a fallback may replace an unresponsive peer, charging the budget unless the peer is suspect.
+    def may_replace(self, *peers: NodeId) -> bool:
+        """Return True if a fallback may replace unresponsive peers. Charge the budget if overload may be the cause.
 
-        Under overload all peers are slow, and unlimited replacements would add to the load.
+        Under overload all peers are slow, and unlimited replacements would add to the load. A suspect or an outlier has
+        a fault that other peers do not share, so replacing it is free.
         """
-        return suspect or self._budget.spend(self.requests)
+        is_faulty = any(peer in self._placement.suspects or self.round_trips.is_outlier(peer) for peer in peers)
+        return is_faulty or self._budget.spend(self.requests)
 
     def refund(self, replacements: int) -> None:
         """Return the cost of fallbacks that were not allowed to count, so that the client's retry can use them."""
