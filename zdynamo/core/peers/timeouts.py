@@ -85,7 +85,7 @@ class PeerTimeouts(Component):
     def timeout_ms(self, peers: Collection[NodeId], size: int, available_ms: int | None = None) -> int:
         """Return how long to wait for all of these peers, given a record of `size` bytes.
 
-        `available_ms` limits the wait if a round trip exceeds it. The allowances for distance and size remain.
+        `available_ms` limits the wait if a round trip exceeds even the longest timeout. Distance and size add to it.
         """
         timeout_ms = self._timeout_ms
         cap_ms = TIMEOUT_FACTOR_MAX * timeout_ms
@@ -95,7 +95,7 @@ class PeerTimeouts(Component):
         if self.round_trips.far_ms:
             round_trip_ms = self.round_trips.longest_ms(peers)
             timeout_ms = max(timeout_ms, self._timeout_ms + round_trip_ms)
-            if available_ms is not None and round_trip_ms > available_ms:
+            if available_ms is not None and round_trip_ms > cap_ms:
                 cap_ms = min(cap_ms, max(self._timeout_ms, available_ms))
             if timeout_ms > cap_ms:  # A fallback still needs time.
                 timeout_ms = min(timeout_ms, cap_ms + max(map(self.round_trips.usual_ms, peers)))
