@@ -139,9 +139,11 @@ class FaultSchedule:
             self.up(name)
 
     def _has_left(self, name: str) -> bool:
-        """Ignore a node that is alone in its view, because it has bootstrapped a second cluster on an empty disk."""
-        views = [view for view in self.simulation.views if len(view.members) > 1]
-        return bool(views) and not any(member.record.name == name for view in views for member in view.members)
+        """Return True if all running nodes know of the removal. A node that omits the member may never have met it."""
+        disks = self.simulation.disks.values()
+        ids = {record.id for disk in disks for record in disk.kept.records if record.name == name}
+        views = self.simulation.views
+        return bool(views) and all(ids.intersection(view.removed) for view in views)
 
     def kill(self, name: str, *, losing: bool = False) -> None:
         """Kill a node, and keep it down until `up`. Pass `losing` if the fault destroys its data."""
