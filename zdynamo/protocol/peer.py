@@ -62,6 +62,7 @@ class ClockReading(Struct, array_like=True, frozen=True):
     ping_sent_at_ms: Milliseconds  # Echoed from the ping, so that the sender can compute the round trip.
     wall_ms: Milliseconds
     is_confirmed: bool  # The clock matches the time that a majority of the members last agreed on.
+    lead_ms: Milliseconds = 0  # The lead of the fastest clock that the responder has measured. Omitted before 0.7.
 
 
 class Pong(Struct, array_like=True, tag=3, frozen=True):

@@ -7,7 +7,7 @@ from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, respo
 from zdynamo.core.events import LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.peers.clock_monitor import MEASURING
 from zdynamo.core.records.hybrid_clock import DOUBT_MS
-from zdynamo.protocol.client import Done, ListKeys, Refused
+from zdynamo.protocol.client import DescribeCluster, Done, ListKeys, Refused
 from zdynamo.protocol.peer import ClockReading, Forward, Forwarded, Ping, Pong
 
 HOUR_MS = 3_600_000
@@ -166,3 +166,41 @@ def test_the_time_for_checking_tokens_advances_between_steps():
     pass_time(node, HOUR_MS)
 
     assert node.node.clock_monitor.wall_ms(node.now) == pytest.approx(WALL_MS + HOUR_MS, abs=1)
+
+
+def report_lead(node, peer, lead_ms):
+    node.receive(peer, Pong(1, ClockReading(node.monotonic_ms, node.wall_ms, True, lead_ms)))
+
+
+def fastest_lead_ms(node):
+    (topology,) = responses(node.submit(DescribeCluster(request_id(1), "")))
+    return topology.wall_ms - node.wall_ms
+
+
+def test_a_node_learns_the_clock_of_an_unreachable_member_from_a_peer():
+    peer = starting()
+    peer.receive_clock("c", peer.wall_ms + 40)
+    node = starting()
+
+    (pong,) = peer.receive("b", Ping(1, node.monotonic_ms))
+    node.receive("b", pong.message)
+
+    assert fastest_lead_ms(node) == 40
+
+
+def test_a_node_that_has_measured_every_member_ignores_reported_leads():
+    node = starting()
+
+    report_lead(node, "b", 40)
+    node.receive_clock("c", node.wall_ms)
+
+    assert fastest_lead_ms(node) == 0
+
+
+def test_a_reported_lead_is_not_reported_again():
+    node = starting()
+    report_lead(node, "b", 40)
+
+    (pong,) = node.receive("b", Ping(1, 0))
+
+    assert (fastest_lead_ms(node), pong.message.clock.lead_ms) == (40, 0)

@@ -5,7 +5,7 @@ the agreed time on its monotonic clock, so a wrong system clock never decides an
 Clocks are compared as *epochs*: a wall clock's reading minus this node's monotonic clock.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from statistics import median_low
 from typing import Literal, NamedTuple
 
@@ -45,6 +45,7 @@ class Sample(NamedTuple):
     error_ms: int = 0
     is_confirmed: bool = False  # The clock matched the agreed time, as far as its own node knew.
     sent_at_ms: int = 0  # When the ping was sent.
+    lead_ms: int = 0  # The lead over this clock of the fastest one that its node has measured.
 
     def distance_ms(self, other: "Sample") -> int:
         """Return the part of the difference between two clocks that network delay cannot explain."""
@@ -64,6 +65,7 @@ class ClockMonitor(Component):
         self._samples: dict[NodeId, Sample | None] = {}  # None for a peer of release 0.2, which reports no time.
         self._agreed: Sample | None = None
         self._offset_ms = 0  # How far the system clock is ahead of the median peer, or of the agreed time.
+        self._lead_ms = 0  # Reported to peers. It excludes their reports, so that an outdated lead cannot circulate.
         self._evaluate_at_ms = self._remeasure_at_ms = 0
         self._outdated_before_ms = 0  # Earlier samples may predate a step of many clocks.
 
@@ -91,7 +93,8 @@ class ClockMonitor(Component):
             return [Send(peer, Pong(ping.sequence))]
         own = Sample(self._step.now.wall_ms - self._step.now_ms)
         is_confirmed = self._agreed is not None and self._agree(self._agreed, own)
-        reading = ClockReading(ping.sent_at_ms, self._step.now.wall_ms, is_confirmed)
+        lead_ms = self._lead_ms if self.state == "confirmed" else 0
+        reading = ClockReading(ping.sent_at_ms, self._step.now.wall_ms, is_confirmed, lead_ms)
         return [Send(peer, Pong(ping.sequence, reading))]
 
     def on_pong(self, peer: NodeId, pong: Pong) -> list[Effect]:
@@ -106,7 +109,8 @@ class ClockMonitor(Component):
         old, new, is_news = self._samples.get(peer), None, peer not in self._samples
         if reading:
             error_ms = (now_ms - reading.ping_sent_at_ms) // 2 + 1
-            new = Sample(reading.wall_ms - now_ms + error_ms, error_ms, reading.is_confirmed, reading.ping_sent_at_ms)
+            epoch_ms = reading.wall_ms - now_ms + error_ms
+            new = Sample(epoch_ms, error_ms, reading.is_confirmed, reading.ping_sent_at_ms, reading.lead_ms)
         if old and new:
             if not self._agree(old, new):
                 self._outdated_before_ms = new.sent_at_ms
@@ -114,7 +118,7 @@ class ClockMonitor(Component):
             is_news = has_moved or old.is_confirmed != new.is_confirmed or old.error_ms > new.error_ms + DELAYED_MS
             is_delayed = new.error_ms > old.error_ms
             if is_delayed and not has_moved and new.sent_at_ms - old.sent_at_ms < SAMPLE_KEPT_MS:
-                new = old._replace(is_confirmed=new.is_confirmed)
+                new = old._replace(is_confirmed=new.is_confirmed, lead_ms=new.lead_ms)
         self._samples[peer] = new
         pings = self._round_trips.measure(peer, reading.ping_sent_at_ms) if reading else []
         return self.evaluate() + pings if is_news or now_ms >= self._evaluate_at_ms else pings
@@ -135,7 +139,8 @@ class ClockMonitor(Component):
         self.state, plausible = self._decide(own, peers)
         epochs_ms = [sample.epoch_ms for sample in plausible]
         self._clock.follow((min(epochs_ms), max(epochs_ms)) if epochs_ms else None, self._step.now)
-        self._clock.behind_ms = self._behind_ms()
+        self._lead_ms = self._behind_ms(self._samples.values())
+        self._clock.behind_ms = max(self._lead_ms, self._behind_ms(self._reported_clocks(peers)))
         self._clock.is_confirmed = self.state == "confirmed" or len(self._placement.members) == 1
         self._clock.is_trusted = self._is_trusted(1 + len(peers))
         others = plausible if self.state in ("skewed", "holdover") else peers
@@ -148,10 +153,19 @@ class ClockMonitor(Component):
         fields: dict[str, object] = {"state": self.state, "offset_ms": self._offset_ms}
         return [LogEvent("clock.changed", fields, "warning" if self._problem() else "info"), *pings]
 
-    def _behind_ms(self) -> int:
+    def _reported_clocks(self, peers: list[Sample]) -> list[Sample]:
+        """Return the fastest clock that each peer has measured, unless this node has measured every member itself.
+
+        A node that starts during a network partition cannot measure the other side, whose clocks also date writes.
+        """
+        if 1 + len(self._samples) >= len(self._placement.members):
+            return []
+        return [Sample(peer.epoch_ms + peer.lead_ms, peer.error_ms) for peer in peers]
+
+    def _behind_ms(self, clocks: Iterable[Sample | None]) -> int:
         """Return the largest certain lead over this node's time among the peers whose clocks let them coordinate."""
         epoch_ms = self._clock.wall_ms - self._step.now_ms
-        leads_ms = [each.epoch_ms - each.error_ms - epoch_ms for each in self._samples.values() if each]
+        leads_ms = [each.epoch_ms - each.error_ms - epoch_ms for each in clocks if each]
         return max([lead_ms for lead_ms in leads_ms if 0 < lead_ms <= 2 * self._clock.skew_ms], default=0)
 
     def _remeasure(self) -> list[Effect]:
