@@ -51,7 +51,7 @@ def minority_clocks(faults: FaultSchedule) -> ActiveFault:
     assert placement is not None
     owners, offset_ms = random.choice(placement.readers), random.choice(MINORITY_OFFSETS_MS)
     names = sorted(map(placement.name_of, random.sample(owners, majority_of(owners))))
-    if 2 * len(names) >= len(placement.members):
+    if 2 * len(names) >= len(placement.layout_members):  # Any other member is about to exit.
         raise FaultSkipped
     links = between(names, sorted(simulation.disks.keys() - names))
 
