@@ -107,3 +107,16 @@ def test_a_write_that_asks_for_one_copy_need_not_span_zones():
 
     assert [name for name, disk in simulation.disks.items() if disk.store.has_records()] == ["a"]
     assert observer.violations == []
+
+
+def test_a_copy_that_is_destroyed_while_its_acknowledgement_travels_counts_for_its_zone():
+    simulation = cluster(partitions=4)
+    simulation.zones = {"a": "x", "b": "y", "c": "z"}
+    simulation.network.round_trips_ms = {("x", "y"): 20, ("x", "z"): 90}
+    coverage = Counter()
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), coverage)
+    simulation.at(simulation.time_ms + 19, simulation.disks.update, {"b": simulation.make_disk("b")})
+
+    put(simulation, "a", b"key", b"value")
+
+    assert (observer.violations, coverage) == ([], {"writes acknowledged in one zone": 1})

@@ -47,6 +47,7 @@ class Replication(Struct):
     counts_machines: bool  # At `began_ms`, the nodes shared N or more machines.
     dots: set[Dot] = set()
     asked: set[str] = set()  # The recipients in other zones.
+    stored: set[str] = set()  # Those that had the write on disk when they responded to its latest message.
 
 
 class ZoneObserver:
@@ -58,6 +59,7 @@ class ZoneObserver:
         self._simulation = faults.simulation
         self._coverage = coverage
         self._replications: dict[tuple[str, bytes], Replication] = {}  # By sender and request.
+        self._awaited: defaultdict[tuple[str, str], list[Replication]] = defaultdict(list)  # By replica and sender.
         self._refused_ms: dict[tuple[str, str], int] = {}  # The latest refusal, by replica and coordinator.
         self._dots: defaultdict[bytes, set[Dot]] = defaultdict(set)  # Of all attempts, by request.
         self._confirmed_ms: dict[str, int] = {}  # By coordinator, the latest acknowledgement from another machine.
@@ -73,6 +75,7 @@ class ZoneObserver:
             case StoreReplicas() | StoreHints():
                 self._on_records(sender, target, message.group)
             case ReplicaStored() | ReplicasAgreed():
+                self._on_stored(sender, target)
                 if self._simulation.machine_of(sender) != self._simulation.machine_of(target):
                     self._confirmed_ms[target] = self._simulation.time_ms
             case ReplicaRefused():
@@ -101,6 +104,16 @@ class ZoneObserver:
                 self._dots[sibling.request] |= replication.dots
                 if simulation.zone_of(target) != simulation.zone_of(sender):
                     replication.asked.add(target)
+                    replication.stored.discard(target)
+                    self._awaited[target, sender].append(replication)
+
+    def _on_stored(self, replica: str, coordinator: str) -> None:
+        """Read a replica's disk as it responds, because a fault can destroy the disk before the response arrives."""
+        for replication in self._awaited.pop((replica, coordinator), ()):
+            if self._has(replica, replication):
+                replication.stored.add(replica)
+            else:
+                self._awaited[replica, coordinator].append(replication)
 
     def _on_acknowledged(self, name: str, done: Done | Modified) -> None:
         request = done.request
@@ -117,6 +130,8 @@ class ZoneObserver:
         self._coverage["writes acknowledged in one zone"] += 1
         if isinstance(done, Modified) or done.changed:
             self._check_machines(name, replace(replication, dots=self._dots[request]))
+        if replication.stored:
+            return
         since_ms = replication.began_ms - AFTERMATH_MS
         if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):  # [exemption: late-zone]
             return
