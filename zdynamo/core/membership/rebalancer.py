@@ -225,13 +225,27 @@ class Rebalancer:
             self._plan, self._progress_ms = None, now_ms
         is_stable = now_ms - self._desired_since_ms >= STABLE_MS
         may_plan = self._plan is None and layout.step == "rest" and is_stable
-        if may_plan and desired not in ((), self._satisfied) and self._needs_plan():
+        if may_plan and desired not in ((), self._satisfied) and self._needs_plan() and not self._awaits_successor():
             plan = self._plan_change(desired)
             keeps_owners = (plan.members, plan.places, plan.others) == (layout.members, layout.places, ())
             if keeps_owners and plan.placement == layout.placement:
                 self._satisfied = desired
             else:
                 self._plan = plan
+
+    def _awaits_successor(self) -> bool:
+        """Return True if only a new member that is down or stuck can take the place of a removed owner.
+
+        A change without that member would restore no copy, and would lower R and W to the number of remaining owners.
+        """
+        table, owners = self._cluster.table, self._paxos.voters
+        desired = {member.id for member in self._desired}
+        return (
+            len(desired) < self._cluster.constants.n
+            and desired <= owners
+            and not owners.isdisjoint(table.removed)
+            and any(record.status == "member" and record.id not in desired for record in table.members)
+        )
 
     def _choose_owners(self) -> tuple[LayoutMember, ...]:
         """Return the desired owners, including as many leaving members as are needed for N replicas or a majority."""
