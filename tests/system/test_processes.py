@@ -5,6 +5,7 @@ import resource
 import signal
 import sys
 from collections.abc import Iterator
+from threading import Event
 
 import pytest
 
@@ -30,6 +31,22 @@ def test_sighup_stops_a_process_unless_it_was_ignored_at_start() -> None:
     assert usual - ending_signals() == {signal.SIGHUP}
     end_as_interrupted()
     signal.raise_signal(signal.SIGHUP)
+
+
+def test_a_signal_during_a_finalizer_still_interrupts(monkeypatch) -> None:
+    class Socket:
+        def __del__(self):
+            signal.raise_signal(signal.SIGTERM)
+
+    def discard_socket_and_wait():
+        Socket()
+        Event().wait(timeout=10)
+
+    monkeypatch.setattr(sys, "unraisablehook", sys.__unraisablehook__)
+    end_as_interrupted()
+
+    with pytest.raises(KeyboardInterrupt):
+        discard_socket_and_wait()
 
 
 def test_a_repeated_sighup_interrupts_only_once() -> None:

@@ -10,7 +10,7 @@ import sys
 import time
 from contextlib import suppress
 from shutil import which
-from threading import Thread
+from threading import Thread, Timer
 from types import FrameType
 from typing import NoReturn
 
@@ -20,6 +20,7 @@ if not IS_WINDOWS:
     import resource
 
 FILES = 65_536  # The descriptor limit to request. Each connection uses one descriptor.
+REPEAT_INTERRUPT_S = 0.1  # The delay lets the main thread leave the finalizer.
 FILE_LIMIT_REMEDY = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
 
 
@@ -51,6 +52,18 @@ def end_as_interrupted() -> None:
     """Raise KeyboardInterrupt on SIGTERM and SIGHUP, so that child processes and files are cleaned up."""
     for number in ending_signals() - {signal.SIGINT}:
         signal.signal(number, _interrupt)
+    if not IS_WINDOWS and sys.unraisablehook is sys.__unraisablehook__:
+        sys.unraisablehook = _repeat_lost_interrupt
+
+
+def _repeat_lost_interrupt(unraisable: "sys.UnraisableHookArgs") -> None:
+    """Interrupt the process again if the signal arrived during a finalizer, whose exceptions Python discards."""
+    if unraisable.exc_type is KeyboardInterrupt:
+        timer = Timer(REPEAT_INTERRUPT_S, os.kill, args=(os.getpid(), signal.SIGTERM))
+        timer.daemon = True
+        timer.start()
+    else:
+        sys.__unraisablehook__(unraisable)
 
 
 def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
