@@ -10,7 +10,7 @@ from threading import Event
 import pytest
 
 from zdynamo.system import processes
-from zdynamo.system.processes import end_as_interrupted, ending_signals
+from zdynamo.system.processes import deferred_interrupts, end_as_interrupted, ending_signals
 
 
 @pytest.fixture(autouse=True)
@@ -47,6 +47,22 @@ def test_a_signal_during_a_finalizer_still_interrupts(monkeypatch) -> None:
 
     with pytest.raises(KeyboardInterrupt):
         discard_socket_and_wait()
+
+
+def test_a_deferred_interrupt_arrives_at_the_end_of_its_block() -> None:
+    steps = []
+
+    def work():
+        with deferred_interrupts():
+            signal.raise_signal(signal.SIGTERM)
+            steps.append("inside")
+        steps.append("after")
+
+    end_as_interrupted()
+    with pytest.raises(KeyboardInterrupt):
+        work()
+
+    assert steps == ["inside"]
 
 
 def test_a_repeated_sighup_interrupts_only_once() -> None:

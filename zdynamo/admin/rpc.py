@@ -16,6 +16,7 @@ from zdynamo.protocol.codec import decode_answers, encode
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import Credential, own_credentials
 from zdynamo.system.connections import bound_silence
+from zdynamo.system.processes import deferred_interrupts
 from zdynamo.system.resolver import NameResolver
 
 Answer = TypeVar("Answer", bound=ClientAnswer)
@@ -72,7 +73,8 @@ def _exchange(
         context = stack.enter_context(zmq.Context())
         used: dict[zmq.Socket[bytes], Credential] = {}
         for credential in credentials:  # Try all credentials concurrently.
-            dealer = stack.enter_context(context.socket(zmq.DEALER))
+            with deferred_interrupts():  # The context would wait forever for a partly created socket.
+                dealer = stack.enter_context(context.socket(zmq.DEALER))
             used[dealer] = credential
             connect(dealer, address, deadline_ms, credential)
             send_nowait(dealer, [replace(build_request(request), token=credential.token)])

@@ -8,7 +8,8 @@ import signal
 import socket
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from shutil import which
 from threading import Thread, Timer
 from types import FrameType
@@ -70,6 +71,20 @@ def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
     if signal_name(number) == "SIGHUP":  # Both the kernel and the shell send it when a terminal closes.
         signal.signal(number, signal.SIG_IGN)
     raise KeyboardInterrupt
+
+
+@contextmanager
+def deferred_interrupts() -> Iterator[None]:
+    """Block the terminating signals in this thread until the end of the block. Windows cannot block signals."""
+    if IS_WINDOWS:
+        yield
+        return
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, ())
+    try:
+        signal.pthread_sigmask(signal.SIG_BLOCK, ending_signals())
+        yield
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 def end_with_parent() -> None:
