@@ -1,13 +1,21 @@
 """Start daemon threads, allowing for interpreter shutdown and green-thread libraries."""
 
 import _thread
+import atexit
 import sys
 import threading
+import time
 from collections.abc import Callable
 
 from zdynamo.system.greenlets import NativeThread, UnpatchedThread, is_gevent_active
 
 Daemon = threading.Thread | NativeThread
+
+START_WAIT_S = 1.0  # The longest wait for starting threads at exit. A fork can inherit a start that never ends.
+START_POLL_S = 0.001
+
+_starting: set[Daemon] = set()
+_is_exiting = threading.Event()
 
 
 def current_thread() -> Daemon:
@@ -29,9 +37,26 @@ def start_daemon(run: Callable[[], None], name: str) -> Daemon | None:
         return None
     thread = NativeThread(run) if is_gevent_active() else UnpatchedThread(target=run, name=name, daemon=True)
     try:
+        _starting.add(thread)
+        if _is_exiting.is_set() and threading.get_ident() != threading.main_thread().ident:
+            return None
         thread.start()
     except RuntimeError:
         if threading.main_thread().is_alive():
             raise
         return None
+    finally:
+        _starting.discard(thread)
     return thread
+
+
+def _finish_starts() -> None:
+    """Wait for the threads that are starting. From now on, only the main thread may start more."""
+    _is_exiting.set()
+    end_s = time.monotonic() + START_WAIT_S
+    while _starting and time.monotonic() < end_s:
+        time.sleep(START_POLL_S)
+
+
+if sys.version_info < (3, 12):  # Python 3.11.2 crashes if a thread begins to run after finalization.
+    atexit.register(_finish_starts)
