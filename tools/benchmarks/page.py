@@ -31,8 +31,9 @@ from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
 from benchmarks.wide_area.sites import SiteLatencies
 
-INTRODUCTION = """All figures are from one shared machine that runs the nodes and their clients{machine}. Its speed
-varies, so compare only figures that were measured together. Rounds of one workload can differ by a factor of two, so a
+INTRODUCTION = """Each table is from one shared machine that runs the nodes and their clients{machine}. Machines and
+their speeds vary, so compare only figures that were measured together.
+Rounds of one workload can differ by a factor of two, so a
 small difference between medians shows nothing."""
 FIGURES = """Figures have two significant digits. A figure from several rounds is their median, followed by their range
 if they were saved. Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have three nodes,

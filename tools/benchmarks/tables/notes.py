@@ -2,10 +2,6 @@
 
 NOTES = {
     "linearizable-faults": (
-        """The machine was overloaded in these rounds, as the row without a fault shows. At 400 requests per second
-        (`tools/bench.py availability --systems linearizable --rate 400 --seconds 6`), no request failed, and the p99.9
-        was 63 ms (42 to 72) beside a paused node and 63 ms (62 to 70) beside a slow one. In the same three alternating
-        rounds, release 0.6 had 63 ms (62 to 128) and 80 ms (60 to 82).""",
         "### Relaying under contention",
         """In a simulation, three clients each put one key through a different owner, 500 times per second in all, while
         the first owner's links take 100 ms. Without relaying, 8% of the puts fail, and the p99 rises from 0.35 s to
