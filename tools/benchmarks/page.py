@@ -93,7 +93,8 @@ THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recover
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
 latencies follow RocksDB compactions, which take CPU time from the client. Its calls then queue, and its garbage
-collector [prolongs the backlog](../operations/troubleshooting.md#an-asyncio-client-keeps-a-backlog)."""
+collector [prolongs the backlog](../operations/troubleshooting.md#an-asyncio-client-keeps-a-backlog). Calls can then
+fail, even in a control. The client keeps Python's default thresholds for garbage collection."""
 THROTTLE_ROWS = {
     "ops_s": "Requests per second",
     "idle_s": "Seconds when idle",

@@ -109,6 +109,7 @@ def _measure_workload(cluster: KillableCluster, workload: Workload, options: Opt
             busy, busy_s = _usage_during(cluster, burst)
             added = [total - base * busy_s / idle_s for total, base in zip(busy, idle, strict=True)]
             frames, *cpu_us = (each / len(load.latencies) for each in added)
+            frames = max(0.0, frames)  # Direct reads send none, and the idle rate varies.
             costs.append(Cost(sum(cpu_us), max(cpu_us), frames))
     return costs
 

@@ -211,7 +211,8 @@ TABLES = {
     "capacity": Table(
         title="Cluster size with real nodes",
         description="""`tools/bench.py capacity --only real` measures the same workloads and implied capacity as
-        [Cluster size](#cluster-size). The nodes use RocksDB and share one core, and their idle cost is subtracted.""",
+        [Cluster size](#cluster-size). The nodes use RocksDB and share one core, and their idle cost is subtracted.
+        The sizes are measured one after another, so a change in the machine's speed distorts the capacity.""",
         arrange=partial(_split_cells, ("CPU µs per request", *CAPACITY_TITLES)),
         measure=real_capacity,
         seconds=capacity.Options().seconds,
