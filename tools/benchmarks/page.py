@@ -35,9 +35,9 @@ INTRODUCTION = """Each table is from one shared machine that runs the nodes and 
 their speeds vary, so compare only figures that were measured together.
 Rounds of one workload can differ by a factor of two, so a
 small difference between medians shows nothing."""
-FIGURES = """Figures have two significant digits. A figure from several rounds is their median, followed by their range
-if they were saved. Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have three nodes,
-N=3, R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache."""
+FIGURES = """Most figures have two significant digits. A figure from several rounds is their median, followed by their
+range if they were saved. Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have
+three nodes, N=3, R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache."""
 COMMANDS = """The line in italics below a measurement gives its version, its rounds, any difference in the machine or
 date, and its name for this command:"""
 COMMAND = "```sh\nmake bench ARGS='--only NAME'\n```"
@@ -73,7 +73,7 @@ and is used through the JSON gateway of the site's member. Its get with R=1 is a
 one lease. The three clients run concurrently, so with N=6 they also wait for the cores and the disk that all six nodes
 share. [Zones and sites](../operations/sites.md) explains the round trips."""
 SITES_REFILL = """After the node in C lost its disk, its replacement copied all 256 partitions and could vote again
-{seconds:g} s after its process started. The cluster had about {keys:,} keys in an ordinary bucket, and as many
+{seconds:.0f} s after its process started. The cluster had about {keys:,} keys in an ordinary bucket, and as many
 in a linearizable one."""
 PEERS = """`tools/peers.py` alternates between running clusters. A ratio is the median, over the rounds, of
 zdynamo's throughput divided by the other system's: below 1, zdynamo is slower. Each system's operations per second, p99
@@ -88,7 +88,8 @@ THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three Ro
 gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
 count from the intended send time. The undisturbed figures are measured before the work, and include no compaction."""
 THROTTLE_SLOWDOWN = """The slowdown is the p99 divided by the undisturbed one, or by that of the control if the table
-has one. A control repeats the load of a wave for as long, on a new cluster without expiry."""
+has one. A control repeats the load of a wave for as long, on a new cluster without expiry. Its failed requests have
+their own rows. If it has any, the slowdown understates the effect of the wave."""
 THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
 expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
 removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst

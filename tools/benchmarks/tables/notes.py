@@ -19,7 +19,7 @@ NOTES = {
     "monitoring": (
         "### CPU time of a node",
         """With 16 clients that make linearizable puts and 0.2 ms fsyncs, a turn takes about 300 µs of CPU time (one run
-        on two cores, by `time.thread_time_ns`):""",
+        of zdynamo 0.6 on two cores, by `time.thread_time_ns`):""",
         """\
 | Part of a node's CPU time | Share | Part of a turn | Share |
 |---|--:|---|--:|
