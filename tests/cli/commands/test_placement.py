@@ -79,9 +79,9 @@ class CrampedStore(LastingStore):
 
 
 def test_consent_does_not_start_a_conversion_that_would_fill_a_disk():
-    with ipc_cluster(1, n=2, partitions=16) as cluster:
+    with ipc_cluster(1, n=2, partitions=64) as cluster:
         make_scattered(cluster)
-        for name in "bcd":
+        for name in "bcde":  # Four nodes can have neighbour placement by chance, which leaves nothing to move.
             cluster.join(name)
         cluster.wait_until_ready()
         for disk in cluster._disks.values():
