@@ -129,6 +129,25 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
         wait_until(lambda: not any(Path().glob(f"*/{ROLLBACK}")))
 
 
+def upgrade_and_roll_back(version, monkeypatch):
+    """Run the current code on a release's data. Check that the release then serves it, and restores its backup."""
+    write_sample_data(version, Path())
+    monkeypatch.setenv("ZDYNAMO_TOKEN", expectations()["token"])
+
+    with running() as client:
+        assert_data_is_intact(client)
+        assert run_current("backup", "upgraded", "--full-speed").returncode == 0
+    assert run_release(version, "restore", "upgraded", "--data=restored-by-the-release").returncode == 0
+    with ExitStack() as stack:
+        assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
+
+
+def test_a_release_of_the_same_level_opens_directories_and_backups(monkeypatch):
+    upgrade_and_roll_back("0.7", monkeypatch)
+
+    assert membership_in(Path("a")).level == NEWEST
+
+
 @pytest.mark.parametrize(
     ("version", "refusal", "refusal_of_the_store"),
     [
@@ -143,15 +162,7 @@ def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finaliz
 def test_a_release_opens_directories_and_backups_until_finalizing_and_refuses_them_afterwards(
     version, refusal, refusal_of_the_store, monkeypatch
 ):
-    write_sample_data(version, Path())
-    monkeypatch.setenv("ZDYNAMO_TOKEN", expectations()["token"])
-
-    with running() as client:
-        assert_data_is_intact(client)
-        assert run_current("backup", "upgraded", "--full-speed").returncode == 0
-    assert run_release(version, "restore", "upgraded", "--data=restored-by-the-release").returncode == 0
-    with ExitStack() as stack:
-        assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
+    upgrade_and_roll_back(version, monkeypatch)
 
     with running() as client:
         for number in range(20):  # Their index entries outlast the test. Below level 3, they are in key order.

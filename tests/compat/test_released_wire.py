@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 import pytest
-from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6
+from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6, wire_0_7
 from generate.wire import ROOTS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
 
@@ -85,6 +85,14 @@ RELEASES = {
     "0.6": Release(
         level=5,
         schema=wire_0_6,
+        former_names={},
+        gated_fields={},
+        gated_types=set(),
+        gated_messages=set(),
+    ),
+    "0.7": Release(
+        level=6,
+        schema=wire_0_7,
         former_names={},
         gated_fields={},
         gated_types=set(),

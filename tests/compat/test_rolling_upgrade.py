@@ -176,6 +176,23 @@ def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_unde
         check_load(cluster)
 
 
+def test_a_release_of_the_same_level_mixes_with_current_nodes_and_rolls_back_under_load(tmp_path, monkeypatch):
+    with cluster_under_load("0.7", tmp_path, with_key=True) as cluster:
+        monkeypatch.setenv("ZDYNAMO_TOKEN", cluster.environment["ZDYNAMO_TOKEN"])
+        reader = cluster.stack.enter_context(closing(LoadClient("reader", cluster.seeds, deadline_ms=WAIT_S * 1_000)))
+
+        for python, version in ((CURRENT, __version__), (cluster.old_python, "0.7.0")):
+            for name in NAMES[:3]:
+                cluster.restart(name, python)
+                wait_until(lambda: count_direct_reads(cluster, reader) > 0, WAIT_S)
+            status = json.loads(cluster.command("upgrade", "status", "--json").stdout)
+            assert (status["finalized"], status["oldest_release"]) == (True, "0.7")
+            assert cluster.members("version") == [version] * 3
+            finalize(cluster)  # It is unnecessary, and must not prevent the rollback.
+
+        check_load(cluster)
+
+
 def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_nothing(cluster):
     cluster.restart("db1", CURRENT)
     refused = cluster.command("upgrade", "finalize")

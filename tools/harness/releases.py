@@ -11,7 +11,15 @@ from pathlib import Path
 from filelock import FileLock
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMITS = {"0.1": "0a806c2", "0.2": "05beac6", "0.3": "6a29863", "0.4": "c4761c7", "0.5": "5ea4a34", "0.6": "f73e7ad"}
+COMMITS = {
+    "0.1": "0a806c2",
+    "0.2": "05beac6",
+    "0.3": "6a29863",
+    "0.4": "c4761c7",
+    "0.5": "5ea4a34",
+    "0.6": "f73e7ad",
+    "0.7": "625ac0e",
+}
 CACHE_VARIABLE = "TEST_ZDYNAMO_RELEASES"  # Nodes refuse unknown variables that start with ZDYNAMO_.
 
 # `python -m` and `python -c` put the working directory first on sys.path, where the checkout would shadow the release.

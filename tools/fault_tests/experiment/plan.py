@@ -186,7 +186,7 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
     # Start with this release and a cluster key, and upgrade under load.
-    upgrade_from: Literal["0.2", "0.3", "0.4", "0.5", "0.6"] | None = None
+    upgrade_from: Literal["0.2", "0.3", "0.4", "0.5", "0.6", "0.7"] | None = None
     old_clients: bool = False  # Python clients of that release also run, until the end.
     converts: bool = False  # After the upgrade, convert to neighbour placement under load.
     # After the steps, inject each kind of fault once, and then random ones until `seconds` have passed. These faults

@@ -3,7 +3,7 @@
 import os
 import time
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -57,14 +57,22 @@ def old_client(cluster: ChaosCluster, plan: Plan) -> Iterator[OldClient]:
 
 
 def upgrade(cluster: ChaosCluster, release: str, recorder: Recorder, progress: Progress) -> None:
-    """Restart each node with the current release, and finalize the upgrade. Raises: ClusterFailed, RequestError."""
+    """Restart each node with the current release, and finalize the upgrade. Raises: ClusterFailed, RequestError.
+
+    A release of the newest feature level needs no finalization. Its cluster is rolled back and upgraded again instead.
+    """
     at_ms = int(recorder.now_ms())
-    for child in cluster.children:
-        _require_release(child.name, node_status(child).version, release)
+    _require_nodes_of(release, cluster)
+    cluster.is_finalized = all(node_status(child).level == NEWEST for child in cluster.children)
     _rolling_restart(cluster, "upgrading", progress)
-    progress(description="finalizing the upgrade")
-    time.sleep(MIXED_SECONDS)
-    _run_until_accepted(cluster, "upgrade", "finalize")
+    if cluster.is_finalized:
+        _rolling_restart(cluster, "rolling back", progress, program_of(release))
+        _require_nodes_of(release, cluster)
+        _rolling_restart(cluster, "upgrading", progress)
+    else:
+        progress(description="finalizing the upgrade")
+        time.sleep(MIXED_SECONDS)
+        _run_until_accepted(cluster, "upgrade", "finalize")
     wait_until(lambda: all(map(_is_finalized, cluster.children)), STEP_SECONDS)
     recorder.add(UpgradeSpan(release, at_ms, int(recorder.now_ms())))
     time.sleep(MIXED_SECONDS)  # The gateways learn the level from their nodes.
@@ -99,12 +107,17 @@ def convert(cluster: ChaosCluster, recorder: Recorder, progress: Progress) -> No
     recorder.add(RebalanceSpan(what=what, at_ms=at_ms, ended_ms=int(recorder.now_ms())))
 
 
+def _require_nodes_of(release: str, cluster: ChaosCluster) -> None:
+    for child in cluster.children:
+        _require_release(child.name, node_status(child).version, release)
+
+
 def _require_release(program: str, version: str, release: str) -> None:
     if version.removesuffix(".0") != release:
         raise ClusterFailed(f"{program} runs {version} before the upgrade, but the plan requires {release}")
 
 
-def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress) -> None:
+def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress, program: Sequence[str] = ()) -> None:
     """Restart one zone at a time, or one node at a time if there are no zones."""
     groups = defaultdict[str, list[str]](list)
     for child in cluster.children:
@@ -113,7 +126,7 @@ def _rolling_restart(cluster: ChaosCluster, purpose: str, progress: Progress) ->
         progress(description=f"{purpose} {' '.join(names)}")
         time.sleep(MIXED_SECONDS)
         _run_until_accepted(cluster, "safe", "stop", *names)
-        cluster.update_nodes(names)
+        cluster.update_nodes(names, program)
         cluster.wait_ready(STEP_SECONDS)
 
 

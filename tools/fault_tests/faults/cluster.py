@@ -128,11 +128,11 @@ class ChaosCluster(KillableCluster):
             joins = ["--found"] if child is first else ["--seed", first.address]
             child.start(["--data", str(child.data), *joins, f"--min-members={self._min_members}", *self._flags])
 
-    def update_nodes(self, names: Sequence[str]) -> None:
-        """Stop the nodes, and start them with the current release and the current settings."""
+    def update_nodes(self, names: Sequence[str], program: Sequence[str] = ()) -> None:
+        """Stop the nodes, and start them with the current settings. The default `program` is the current release."""
         self.terminate(*names)
         for name in names:
-            self._install(self.child(name), command("zdynamo"))
+            self._install(self.child(name), program or command("zdynamo"))
             self._configure(self.child(name))
             self.restart_node(name)
 
