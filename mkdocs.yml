@@ -85,6 +85,7 @@ nav:
       - learn/paper.md
       - learn/threads.md
   - Guide:
+      - guide/applications.md
       - guide/python.md
       - guide/typed.md
       - guide/http.md

@@ -1,0 +1,114 @@
+"""The options, the shared client and the requests of a session store or cache.
+
+Every write is a `Mutate`, which only a linearizable bucket accepts, and every read must return a version. A missing or
+unsuitable bucket is therefore detected without an extra request, and nothing is ever stored in it.
+"""
+
+import math
+import os
+import shlex
+from collections.abc import Mapping
+from typing import Any, Generic, TypeVar
+
+from zdynamo.client.api.buckets.drop import has_keys
+from zdynamo.client.api.buckets.settings import buckets
+from zdynamo.client.api.update import StepsTo
+from zdynamo.client.api.validation import UNSENT, check_bucket, make_get
+from zdynamo.client.base import BaseClient
+from zdynamo.client.engine.calls import Batch, Call
+from zdynamo.client.engine.outcomes import Outcome, raw_outcome
+from zdynamo.errors import ConfigError
+from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.protocol.client import NOT_LINEARIZABLE, TTL_MS_MAX, Absent, ClientRequest, Found, Get, Mutate, Refused
+from zdynamo.protocol.linearizable import version_in
+from zdynamo.security import tokens
+from zdynamo.system.addresses import NODES_VARIABLE, parse_addresses
+
+C = TypeVar("C", bound=BaseClient)
+
+# One client for each class, list of nodes and token. Django creates a cache backend for each thread, and under ASGI for
+# each request. After a fork, a client opens new connections automatically.
+_clients: dict[tuple[type, tuple[str, ...], str], Any] = {}
+
+
+class Bucket(Generic[C]):
+    """A linearizable bucket. Creating this object needs neither a cluster nor its address."""
+
+    def __init__(self, client_type: type[C], options: Mapping[str, Any], *, default_name: str) -> None:
+        """Check the options. Raises: ConfigError."""
+        known = "bucket", "nodes", "token", "deadline_ms", "client"
+        if unknown := sorted(options.keys() - known):
+            raise ConfigError(f"unknown zdynamo option {unknown[0]!r}: use {', '.join(known)}")
+        if not isinstance(options.get("client"), client_type | None):
+            raise ConfigError(f"the option 'client' has the wrong type: pass a zdynamo.{client_type.__name__}")
+        self.name = check_bucket(options.get("bucket", default_name))
+        self._client_type = client_type
+        self._options = options
+        self._client: C | None = options.get("client")
+
+    @property
+    def client(self) -> C:
+        """The client from the options, or else the shared one. Raises: ConfigError."""
+        self._client = self._client or self._shared_client()
+        return self._client
+
+    @property
+    def deadline_ms(self) -> int:
+        return self.client._within_ms(self._options.get("deadline_ms"))
+
+    def make_get(self, key: bytes) -> Get:
+        return make_get(key, self.name)
+
+    def make_write(self, key: bytes, *, ttl_s: float | None = None, **fields: Any) -> Mutate:
+        """Build a write. As in Django, a TTL of None never ends, and a TTL of zero or less has already ended."""
+        if ttl_s is None:
+            expiry = {"ttl_ms": 0}
+        elif ttl_s > 0:
+            expiry = {"ttl_ms": math.ceil(min(1000 * ttl_s, TTL_MS_MAX))}
+        else:
+            expiry = {"expires_ms": 1}  # The earliest Unix time, because zero means "never".
+        return Mutate(UNSENT, "", deadline_ms=0, bucket=self.name, key=key, **(fields | expiry))
+
+    def send(self, request: ClientRequest) -> StepsTo[Outcome]:
+        """Return the outcome of a request, even a failure. Raises: ConfigError."""
+        outcome: Outcome = yield Call(request, read=raw_outcome, deadline_ms=self.deadline_ms)
+        yield from self._require_linearizable([outcome])
+        return outcome
+
+    def send_many(self, requests: list[ClientRequest]) -> StepsTo[list[Outcome]]:
+        """Return the outcomes of concurrent requests, in order. Raises: ConfigError."""
+        outcomes: list[Outcome] = yield Batch(requests, read=list, deadline_ms=self.deadline_ms)
+        yield from self._require_linearizable(outcomes)
+        return outcomes
+
+    def _shared_client(self) -> C:
+        nodes = self._options.get("nodes") or os.environ.get(NODES_VARIABLE, "")
+        addresses = parse_addresses([nodes] if isinstance(nodes, str) else nodes)
+        if not addresses:
+            raise ConfigError(f"no zdynamo nodes are configured: set {NODES_VARIABLE} to HOST:PORT,HOST:PORT,HOST:PORT")
+        token = self._options.get("token") or os.environ.get(tokens.VARIABLE, "")
+        key = self._client_type, addresses, token
+        client: C = _clients.get(key) or _clients.setdefault(key, self._client_type(addresses, token=token or None))
+        return client
+
+    def _require_linearizable(self, outcomes: list[Outcome]) -> StepsTo[None]:
+        if not any(map(self._is_from_ordinary_bucket, outcomes)):
+            return
+        listed = yield buckets(self.client, deadline_ms=self.deadline_ms)
+        names = {DEFAULT_BUCKET} | {bucket.name for bucket in listed}
+        if self.name in names or (yield from has_keys(self.name, self.deadline_ms)):
+            other = f"{self.name}-linearizable"
+            raise ConfigError(
+                f"bucket {self.name!r} is not linearizable: set the option 'bucket' to {other!r}, and run "
+                + _create_command(other)
+            )
+        raise ConfigError(f"bucket {self.name!r} does not exist: run {_create_command(self.name)}")
+
+    def _is_from_ordinary_bucket(self, outcome: Outcome) -> bool:
+        if isinstance(outcome, Found | Absent):
+            return version_in(outcome.context) is None
+        return isinstance(outcome, Refused) and outcome.reason.startswith(NOT_LINEARIZABLE.format(repr(self.name)))
+
+
+def _create_command(name: str) -> str:
+    return f"zdynamo bucket create {shlex.quote(name)} --consistency linearizable"

@@ -1,0 +1,160 @@
+"""Django's cache backend."""
+
+import logging
+import pickle
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from hashlib import sha256
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
+
+from zdynamo.client.blocking import Client
+from zdynamo.client.engine.outcomes import Outcome, answer_of
+from zdynamo.client.values import encode_value, value_of
+from zdynamo.errors import ConditionFailed, RequestError, WrongType
+from zdynamo.protocol.client import ANY_VERSION, ClientRequest, Mutate, Mutated
+from zdynamo.web.bucket import Bucket
+
+PREFIX = b"cache:"  # `clear` deletes only these keys, so it spares sessions even if they share the bucket.
+
+# Nodes increment an absent key from 0, but `incr` must not create a key. Integers are therefore stored with an offset,
+# and an increment requires a result that it cannot reach from 0.
+INTEGER_OFFSET = 2**62
+INTEGER_LIMIT = 2**60  # Larger integers are pickled.
+
+
+class Cache(BaseCache):
+    """A cache in a linearizable bucket. `LOCATION` lists the nodes, and `OPTIONS` contains the other options."""
+
+    def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
+        super().__init__(params)
+        options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
+        self._ignores_errors = options.pop("ignore_exceptions", False)
+        self._bucket = Bucket(Client, {"nodes": location} | options, default_name="web-cache")
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        with self._handling_errors():
+            if found := value_of(self._send(self._bucket.make_get(self._key(key, version)))):
+                return _decode(found.value)
+        return default
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        requests = {key: self._bucket.make_get(self._key(key, version)) for key in keys}
+        with self._handling_errors():
+            results = zip(requests, map(value_of, self._send_many(requests.values())), strict=True)
+            return {key: _decode(found.value) for key, found in results if found}
+        return {}
+
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        self._write(self._make_put(self._key(key, version), value, timeout))
+
+    def set_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        requests = [self._make_put(self._key(key, version), value, timeout) for key, value in data.items()]
+        return [] if self._write_many(requests) else list(data)
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        return self._write(self._make_put(self._key(key, version), value, timeout, if_version=0))
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        ttl_s = self._ttl_s(timeout)
+        if ttl_s is not None and ttl_s <= 0:
+            return self.delete(key, version)
+        return self._write(self._bucket.make_write(self._key(key, version), operation="expire", ttl_s=ttl_s))
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        return self._write(self._bucket.make_write(self._key(key, version), operation="delete"))
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        self._write_many([self._bucket.make_write(self._key(key, version), operation="delete") for key in keys])
+
+    def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """Add to a value atomically, and keep its expiry. Raises: ValueError if the key is absent."""
+
+        def add_delta(stored: int | bytes | None) -> int | bytes:
+            if stored is None:
+                raise ValueError(f"Key '{key}' not found")
+            return _encode(_decode(stored) + delta)
+
+        bucket = self._bucket
+        stored_key = self._key(key, version)
+        with self._handling_errors():
+            if _is_small_integer(delta):
+                request = bucket.make_write(stored_key, operation="bounded_increment", by=delta, minimum=INTEGER_LIMIT)
+                with suppress(ConditionFailed, WrongType):  # The value is absent or pickled.
+                    return _decode(answer_of(self._send(request), Mutated).result)
+            return _decode(self._handle().update(stored_key, add_delta, keep_ttl=True, deadline_ms=bucket.deadline_ms))
+        return None
+
+    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """Call `incr`. Django 5.2 would read and then write, which loses concurrent increments and the expiry."""
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    def clear(self) -> None:
+        with self._handling_errors():
+            self._handle().delete_prefix(PREFIX)
+
+    def _key(self, key: Any, version: int | None) -> bytes:
+        name: bytes = self.make_and_validate_key(key, version).encode(errors="surrogatepass")
+        if len(name) > MEMCACHE_MAX_KEY_LENGTH:  # Django only warns of a long key, but a node could refuse it.
+            name = name[:MEMCACHE_MAX_KEY_LENGTH] + sha256(name).hexdigest().encode()
+        return PREFIX + name
+
+    def _ttl_s(self, timeout: Any) -> Any:
+        return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
+
+    def _make_put(self, key: bytes, value: Any, timeout: Any, *, if_version: int = ANY_VERSION) -> Mutate:
+        content_type, data = encode_value(_encode(value))
+        return self._bucket.make_write(
+            key, operation="put", version=if_version, content_type=content_type, value=data, ttl_s=self._ttl_s(timeout)
+        )
+
+    def _write(self, request: Mutate) -> bool:
+        """Return True if the write had an effect."""
+        with self._handling_errors(), suppress(ConditionFailed):
+            return bool(answer_of(self._send(request), Mutated).result)
+        return False
+
+    def _write_many(self, requests: list[Mutate]) -> bool:
+        """Return False if an error was ignored."""
+        with self._handling_errors():
+            for outcome in self._send_many(requests):
+                answer_of(outcome, Mutated)
+            return True
+        return False
+
+    def _send(self, request: ClientRequest) -> Outcome:
+        return self._bucket.client._run(self._bucket.send(request))
+
+    def _send_many(self, requests: Iterable[ClientRequest]) -> list[Outcome]:
+        return self._bucket.client._run(self._bucket.send_many(list(requests)))
+
+    def _handle(self) -> Client:
+        """Return a handle for calls that any bucket would accept, after a read has shown that this one is suitable."""
+        value_of(self._send(self._bucket.make_get(PREFIX)))
+        return self._bucket.client.bucket(self._bucket.name)
+
+    @contextmanager
+    def _handling_errors(self) -> Iterator[None]:
+        """Log and suppress a failed request if `IGNORE_EXCEPTIONS` is set."""
+        try:
+            yield
+        except RequestError as error:
+            if not self._ignores_errors:
+                raise
+            logging.getLogger("zdynamo.web").warning("ignored a cache error in bucket %r: %s", self._bucket.name, error)
+
+
+def _is_small_integer(value: Any) -> bool:
+    return type(value) is int and abs(value) < INTEGER_LIMIT
+
+
+def _encode(value: Any) -> int | bytes:
+    return value + INTEGER_OFFSET if _is_small_integer(value) else pickle.dumps(value)
+
+
+def _decode(stored: int | bytes) -> Any:
+    return stored - INTEGER_OFFSET if isinstance(stored, int) else pickle.loads(stored)

@@ -1,0 +1,77 @@
+"""The session interface for Flask-Session. See docs/guide/applications.md."""
+
+from datetime import timedelta
+from typing import Any
+
+import msgspec
+from flask import Flask
+from flask_session.base import MsgSpecSerializer, ServerSideSession, ServerSideSessionInterface
+from flask_session.defaults import Defaults
+
+from zdynamo.client.blocking import Client
+from zdynamo.web.sessions import Baseline, Data, Sessions
+
+__all__ = ["SessionInterface"]
+
+
+class Session(ServerSideSession):
+    """A session with its baseline. Flask-Session passes it the result of `_retrieve_session_data` as `loaded`."""
+
+    def __init__(self, loaded: tuple[Data, Baseline] | None = None, **arguments: Any) -> None:
+        data, self.baseline = loaded or ({}, Baseline(session_id=""))
+        super().__init__(data, **arguments)
+        self.is_deleted = False  # A save has found that another page deleted the session.
+
+
+class SessionInterface(ServerSideSessionInterface):
+    """Stores sessions in a linearizable bucket, and follows the Flask-Session settings in `app.config`.
+
+    Example:
+        app.session_interface = SessionInterface(app)
+    """
+
+    session_class = Session
+
+    def __init__(self, app: Flask, **options: Any) -> None:
+        config = vars(Defaults) | app.config
+        super().__init__(
+            app,
+            key_prefix=config["SESSION_KEY_PREFIX"],
+            use_signer=config["SESSION_USE_SIGNER"],
+            permanent=config["SESSION_PERMANENT"],
+            sid_length=config["SESSION_ID_LENGTH"],
+            serialization_format=config["SESSION_SERIALIZATION_FORMAT"],
+        )
+        self._sessions = Sessions(Client, options, framework="flask", encode=self._encode, decode=self._decode)
+
+    def is_null_session(self, obj: object) -> bool:
+        """Include None, which Flask would try to save after a failed load, causing a second error."""
+        return obj is None or super().is_null_session(obj)
+
+    def should_set_cookie(self, app: Flask, session: Session) -> bool:
+        """Exclude a deleted session, whose ID would replace the one from a concurrent login."""
+        return not session.is_deleted and super().should_set_cookie(app, session)
+
+    def _retrieve_session_data(self, store_id: str) -> tuple[Data, Baseline] | None:
+        return self._sessions.client._run(self._sessions.load(store_id))
+
+    def _upsert_session(self, session_lifetime: timedelta, session: Session, store_id: str) -> None:
+        baseline = session.baseline if session.baseline.session_id == store_id else Baseline(store_id)
+        saved = self._sessions.client._run(self._sessions.save(baseline, session, session_lifetime.total_seconds()))
+        session.baseline = saved or baseline
+        session.is_deleted = saved is None
+
+    def _delete_session(self, store_id: str) -> None:
+        self._sessions.client._run(self._sessions.delete(store_id))
+
+    def _encode(self, data: Data) -> Any:
+        return self.serializer.encode(data)  # An application can replace the serializer later.
+
+    def _decode(self, value: bytes) -> Any:
+        """Decode like the serializer, but without the default one's fallback to pickle, which can execute code."""
+        if type(self.serializer).decode is not MsgSpecSerializer.decode:
+            return self.serializer.decode(value)
+        try:
+            return self.serializer.decoder.decode(value)
+        except msgspec.DecodeError:
+            return self.serializer.alternate_decoder.decode(value)
