@@ -4,11 +4,12 @@ from datetime import timedelta
 from typing import Any
 
 import msgspec
-from flask import Flask
+from flask import Flask, Response
 from flask_session.base import MsgSpecSerializer, ServerSideSession, ServerSideSessionInterface
 from flask_session.defaults import Defaults
 
 from zdynamo.client.blocking import Client
+from zdynamo.errors import ZdynamoError
 from zdynamo.web.sessions import Baseline, Data, Sessions
 
 __all__ = ["SessionInterface"]
@@ -21,6 +22,7 @@ class Session(ServerSideSession):
         data, self.baseline = loaded or ({}, Baseline(session_id=""))
         super().__init__(data, **arguments)
         self.is_deleted = False  # A save has found that another page deleted the session.
+        self.has_failed = False  # A save has raised an error.
 
 
 class SessionInterface(ServerSideSessionInterface):
@@ -44,9 +46,15 @@ class SessionInterface(ServerSideSessionInterface):
         )
         self._sessions = Sessions(Client, options, framework="flask", encode=self._encode, decode=self._decode)
 
-    def is_null_session(self, obj: object) -> bool:
-        """Include None, which Flask would try to save after a failed load, causing a second error."""
-        return obj is None or super().is_null_session(obj)
+    def save_session(self, app: Flask, session: Session | None, response: Response) -> None:
+        """Save the session, unless its load or save has failed. Flask also calls this for the resulting error page."""
+        if session is None or session.has_failed:
+            return
+        try:
+            super().save_session(app, session, response)
+        except ZdynamoError:
+            session.has_failed = True
+            raise
 
     def should_set_cookie(self, app: Flask, session: Session) -> bool:
         """Exclude a deleted session, whose ID would replace the one from a concurrent login."""

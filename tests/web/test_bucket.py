@@ -1,0 +1,39 @@
+"""The options of the stores, and their shared client."""
+
+import pytest
+from support.secured import token
+
+from zdynamo import AsyncClient, Client
+from zdynamo.errors import ConfigError
+from zdynamo.web.bucket import Bucket
+
+
+def bucket(**options):
+    return Bucket(Client, options, default_name="web-cache")
+
+
+def test_stores_with_the_same_nodes_and_token_share_a_client(monkeypatch):
+    secret = token()
+    monkeypatch.setenv("ZDYNAMO_NODES", "127.0.0.1:1, 127.0.0.1:2")
+    monkeypatch.setenv("ZDYNAMO_TOKEN", secret)
+
+    shared = bucket().client
+
+    assert bucket(bucket="other", deadline_ms=100, nodes=["127.0.0.1:1", "127.0.0.1:2"], token=secret).client is shared
+    assert bucket(nodes="127.0.0.1:3").client is not shared
+    assert bucket(token=token("other")).client is not shared
+
+
+def test_only_a_request_needs_the_addresses(monkeypatch):
+    monkeypatch.delenv("ZDYNAMO_NODES", raising=False)
+    unused = bucket()
+
+    with pytest.raises(ConfigError, match="set ZDYNAMO_NODES"):
+        next(unused.send(unused.make_get(b"key")))
+
+
+def test_a_wrong_option_is_refused():
+    with pytest.raises(ConfigError, match="unknown zdynamo option 'buckt': use bucket, "):
+        bucket(buckt="sessions")
+    with pytest.raises(ConfigError, match=r"pass a zdynamo\.Client"):
+        bucket(client=AsyncClient("127.0.0.1:1"))

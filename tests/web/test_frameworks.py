@@ -1,0 +1,224 @@
+"""The table "What users see" of docs/guide/applications.md, in each framework."""
+
+import pickle
+import time
+from datetime import timedelta
+
+import msgspec
+import pytest
+import starsessions
+from django.test import override_settings
+from support.websites import BUCKETS, LIFETIME_S, DjangoSite, FlaskSite, StarletteSite
+
+from zdynamo.errors import ConfigError, RequestError
+from zdynamo.web.django import Cache, SessionStore
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def cluster(zdynamo_cluster_factory):
+    with zdynamo_cluster_factory(nodes=1, partitions=2, buckets=BUCKETS) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=[DjangoSite, FlaskSite, StarletteSite])
+def framework(request):
+    return request.param
+
+
+@pytest.fixture
+def site(framework, cluster):
+    return framework(cluster)
+
+
+@pytest.fixture
+def db(cluster):
+    return cluster.client().bucket("web-sessions")
+
+
+def stored(db):
+    (key,) = db.keys()
+    return db.get(key)
+
+
+def test_a_session_lasts_from_login_to_logout(site, db):
+    cookie = site.write(user=7, cart=[]).cookie
+    site.page(cookie, lambda session: session["cart"].append("milk"))
+
+    assert site.read(cookie) == {"user": 7, "cart": ["milk"]}
+    assert cookie.encode() not in next(db.keys()) + stored(db).value
+    assert site.log_out(cookie).cookie == ""
+    assert site.read(cookie) == {}
+    assert list(db.keys()) == []
+
+
+def test_an_outage_fails_the_page_and_keeps_the_login(framework, site, cluster):
+    cookie = site.write(user=7).cookie
+    impatient = framework(cluster, deadline_ms=100)
+    cluster.stop("a")
+
+    pages = [impatient.page(cookie, lambda session: session.get("user")), impatient.log_out(cookie)]
+    cluster.start("a")
+    cluster.wait_until_ready()
+
+    assert [(page.status, page.cookie) for page in pages] == [(500, None)] * 2
+    assert all(isinstance(page.errors[0], RequestError) for page in pages)
+    assert framework(cluster).read(cookie) == {"user": 7}
+
+
+@pytest.mark.parametrize("change", [{}, {"cart": ["milk"]}])
+def test_a_page_does_not_undo_a_concurrent_logout(site, db, change):
+    def view(session):
+        session.update(change)
+        site.log_out(cookie)
+
+    cookie = site.write(user=7).cookie
+
+    assert site.page(cookie, view).status == (400 if isinstance(site, DjangoSite) else 200)
+    assert list(db.keys()) == []
+
+
+@pytest.mark.parametrize(("change", "result"), [({"item": "last"}, "last"), ({}, "concurrent")])
+def test_the_last_page_that_changes_a_session_wins(site, change, result):
+    def view(session):
+        session.update(change)
+        assert site.write(cookie, item="concurrent").status == 200
+
+    cookie = site.write(item="first", cart={1: "a key that JSON repeats", "1": "and then merges"}).cookie
+
+    assert site.page(cookie, view).status == 200
+    assert site.read(cookie)["item"] == result
+
+
+def test_a_page_that_changes_nothing_only_extends_the_expiry(framework, site, cluster, db):
+    cookie = site.write(user=7).cookie
+    before = stored(db)
+
+    framework(cluster, lifetime_s=2 * LIFETIME_S).read(cookie)
+
+    assert before.expires_ms / 1000 - time.time() == pytest.approx(LIFETIME_S, rel=0.1)
+    assert stored(db).expires_ms >= before.expires_ms + 1000 * LIFETIME_S
+    assert stored(db).version == before.version
+
+
+def test_a_login_moves_the_session_to_a_new_id(site):
+    def log_in(session):
+        site.regenerate_id(session)
+        session["user"] = 7
+
+    old = site.write(cart=["milk"]).cookie
+    new = site.page(old, log_in).cookie
+    newer = site.page(new, site.regenerate_id).cookie
+
+    assert len({old, new, newer}) == 3
+    assert site.read(newer) == {"cart": ["milk"], "user": 7}
+    assert site.read(old) == ({"cart": ["milk"]} if isinstance(site, StarletteSite) else {})  # As in its own stores.
+
+
+def test_an_invalid_cookie_is_an_absent_session_whose_id_is_never_used(site):
+    logged_out = site.write(user=7).cookie
+    site.log_out(logged_out)
+
+    for cookie in logged_out, "x", "x" * 100_000, '"\\000\\015\\012 ../.."', "\xff\xfe" * 8:
+        assert site.read(site.write(cookie, user=8).cookie) == {"user": 8}
+        assert site.read(cookie) == {}
+
+
+def test_a_pickle_is_never_loaded_as_a_session(site, db, caplog):
+    cookie = site.write(user=7).cookie
+
+    db.put(next(db.keys()), pickle.dumps({"user": 8}))
+
+    assert site.read(cookie) == {}
+    assert "undecodable session" in caplog.text
+
+
+def test_sessions_survive_clearing_a_cache_in_the_same_bucket(site, db):
+    cookie = site.write(user=7).cookie
+
+    Cache("", {"OPTIONS": {"client": db, "bucket": "web-sessions"}}).clear()
+
+    assert site.read(cookie) == {"user": 7}
+
+
+def test_a_missing_bucket_is_reported_and_works_once_it_is_created(framework, cluster, db):
+    site = framework(cluster, bucket="new")
+
+    for page in site.write(user=7), site.write("x" * 32, user=7):
+        assert (page.status, page.cookie) == (500, None)
+        assert {(type(error), str(error)) for error in page.errors} == {
+            (ConfigError, "bucket 'new' does not exist: run zdynamo bucket create new --consistency linearizable")
+        }
+    db.create_bucket("new", consistency="linearizable")
+
+    assert site.read(site.write(user=7).cookie) == {"user": 7}
+
+
+@pytest.mark.parametrize("cookie", [None, "x" * 32])
+def test_flask_logs_one_error_for_a_failed_load_or_save(cluster, caplog, cookie):
+    FlaskSite(cluster, bucket="new").write(cookie, user=7)
+
+    assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [ConfigError]
+
+
+def test_flask_keeps_the_cookie_of_a_concurrent_login(cluster):
+    site = FlaskSite(cluster)
+    cookie = site.write(cart=["milk"]).cookie
+
+    assert site.page(cookie, lambda _: site.page(cookie, site.regenerate_id)) == (200, None, [])
+
+
+def test_flask_follows_its_settings_and_reads_either_format(cluster, db):
+    site = FlaskSite(cluster)
+    site.config = {"SESSION_SERIALIZATION_FORMAT": "json", "SESSION_PERMANENT": False, "SESSION_ID_LENGTH": 48}
+
+    cookie = site.write(user=7).cookie
+
+    assert len(cookie) == 64
+    assert stored(db).value == b'{"user":7}'
+    assert FlaskSite(cluster).read(cookie) == {"user": 7}
+
+
+class MessagePack(starsessions.Serializer):
+    dumps = serialize = staticmethod(msgspec.msgpack.encode)
+    loads = deserialize = staticmethod(msgspec.msgpack.decode)
+
+
+def test_django_and_starlette_use_a_custom_serializer(cluster):
+    with override_settings(SESSION_SERIALIZER=f"{__name__}.MessagePack"):
+        for site in DjangoSite(cluster), StarletteSite(cluster, serializer=MessagePack()):
+            assert site.read(site.write(data=b"\xff").cookie) == {"data": b"\xff"}
+
+
+@pytest.mark.parametrize(("lifetime_s", "ttl_s"), [(0, 9_000), (LIFETIME_S, LIFETIME_S)])
+def test_starlette_expires_a_session_that_is_not_rolling(cluster, db, lifetime_s, ttl_s):
+    site = StarletteSite(cluster, lifetime_s=lifetime_s, gc_ttl=9_000)
+    site.is_rolling = False
+    cookie = site.write(user=7).cookie
+
+    site.lifetime_s *= 2
+    site.write(cookie, user=8)
+
+    assert stored(db).expires_ms / 1000 - time.time() == pytest.approx(ttl_s, rel=0.1)
+
+
+def test_django_ends_a_session_whose_expiry_has_passed(cluster):
+    site = DjangoSite(cluster)
+    cookie = site.write(user=7).cookie
+
+    assert site.page(cookie, lambda session: session.set_expiry(timedelta(seconds=-1))).status == 200
+    assert site.read(cookie) == {}
+
+
+def test_django_saves_a_session_that_was_cleared_without_a_load(cluster):
+    site = DjangoSite(cluster)
+    cookie = site.write(user=7).cookie
+
+    with site.settings():
+        session = SessionStore(cookie)
+        session.clear()
+        session["user"] = 8
+        session.save()
+
+    assert site.read(cookie) == {"user": 8}
