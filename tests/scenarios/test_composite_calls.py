@@ -14,6 +14,7 @@ from zdynamo.simulation.eventual.workload import LATEST
 from zdynamo.testkit import simulate
 
 HOUR_MS = 3_600_000
+MAXIMUM = "merge:zdynamo.merge:maximum"
 
 
 def start(seed=0):
@@ -81,6 +82,64 @@ def test_a_write_that_keeps_the_ttl_ignores_the_longer_ttl_of_an_older_version()
     db.put("key", 3, keep_ttl=True, w=3)
 
     assert db.get("key").expires_ms == expires_ms
+
+
+def count_view(views):
+    return views + 1 if views else DELETE
+
+
+REWRITES = {
+    "update": partial(operations.update, function=count_view),
+    "update that keeps the TTL": partial(operations.update, function=count_view, keep_ttl=True),
+    "expire": partial(operations.expire, ttl_ms=HOUR_MS // 2),
+}
+
+
+def keys_after_races(cluster, deleter, keys, bucket, rewrite, *, with_context=False):
+    """Race a rewrite and a delete on all keys at once, which keeps the deleter busy. Return the remaining keys."""
+    db, random = cluster.client(), Random(0)
+    db.put_many(dict.fromkeys(keys, 1), bucket=bucket, ttl_ms=HOUR_MS, w=3)
+    finished = []
+
+    def run(steps):
+        finished.append((yield from steps))
+
+    for key, found in deleter.get_many(keys, bucket=bucket).items():
+        delete = operations.delete(deleter, key, bucket=bucket, context=found.context if with_context else None)
+        db._run_in_background(run(REWRITES[rewrite](db, key, bucket=bucket)))
+        deleter._run_in_background(run(after(random.randrange(1, 40), delete)))
+    cluster.run_until(lambda: len(finished) == 2 * len(keys))
+    return [key for key, found in db.get_many(keys, bucket=bucket, r=3).items() if found]
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(
+    ("conflict", "rewrite"),
+    [("siblings", "update"), ("lww", "update"), (MAXIMUM, "update that keeps the TTL"), (MAXIMUM, "expire")],
+)
+def test_a_rewrite_does_not_undo_the_delete_of_a_busy_client(conflict, rewrite, seed):
+    cluster = simulate(seed=seed, partitions=4, buckets={"sessions": {"conflict": conflict}})
+    keys = list(map(str, range(30)))
+
+    assert keys_after_races(cluster, cluster.client(), keys, "sessions", rewrite, with_context=conflict == "lww") == []
+
+
+def test_an_update_does_not_undo_a_delete_that_is_forwarded_to_an_owner():
+    cluster = simulate(nodes=4, partitions=4)
+    keys = [key for key in map(str, range(120)) if "a" not in cluster.owners(key)]
+
+    assert keys
+    assert keys_after_races(cluster, cluster.client(via="a"), keys, "default", "update") == []
+
+
+def test_a_delete_of_an_absent_key_returns_false_although_the_same_client_then_creates_it():
+    db = start().client()
+    db.topology()
+
+    deleted, created = db.submit_delete("key"), db.submit_put("key", 1)
+
+    assert created.result() and not deleted.result()
+    assert db.get("key").value == 1
 
 
 def test_an_lww_delete_that_erases_a_concurrent_creation_returns_true():

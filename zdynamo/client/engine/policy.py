@@ -51,8 +51,8 @@ def retry_policy(request: ClientRequest, routes: Routes, value_bytes: int, *, is
                 first_node = "first_near"  # One coordinator orders any number of these puts and `expire` calls.
             elif not (request.context or request.bucket in routes.lww):
                 first_node = "first_near_unless_pipelining"  # Two coordinators would create siblings.
-        elif type(request) is Delete and not request.context and request.bucket in routes.lww:
-            first_node = "first_near"  # Another coordinator could hide a conditional put without finding it.
+        elif type(request) is Delete:
+            first_node = "first_near"  # Another coordinator would miss a concurrent conditional put.
     elif type(request) is Modify:
         may_resend = request.is_repeatable  # An increment without an ID would count twice.
         may_hedge &= may_resend and is_comparable and _has_few_names(request)

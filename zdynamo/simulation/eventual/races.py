@@ -34,9 +34,12 @@ LATE_MS = 1_200  # Longer than a client waits before it retries a conditional wr
 class Racer(VirtualDriver):
     """A client that delays some first attempts of its writes. A key's value is the list of the users in a room."""
 
+    has_delayed = False
+
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         for message in messages:
             is_late = isinstance(message, WriteRequest) and message.attempt == 1 and self._random.random() < LATE_RATIO
+            self.has_delayed |= is_late
             self.simulation.at(self.simulation.time_ms + is_late * LATE_MS, super().send, address, [message])
 
     def join(self, bucket: str, key: bytes) -> Steps:
@@ -52,7 +55,8 @@ class Racer(VirtualDriver):
         return self._update(bucket, key, list, Expire, ttl_ms=HOUR_MS // 4)
 
     def delete(self, bucket: str, key: bytes) -> Steps:
-        return ask(make_delete(key, bucket), changed_by)
+        yield from until_answered(make_get(key, bucket))  # [exemption: first-delete] The client learns the owners.
+        return (yield from ask(make_delete(key, bucket), changed_by))
 
     def _update(
         self, bucket: str, key: bytes, function: Function, kind: type[Update] = Update, ttl_ms: int = HOUR_MS
@@ -90,9 +94,13 @@ RESULTS: dict[tuple[RacingCall, ...], list[State]] = {
     (Racer.extend, Racer.join): [([["ann", "bob"]], 3)],
     (Racer.extend, Racer.delete): [ABSENT],
     (Racer.shorten, Racer.leave): [ABSENT],
-    # A rewrite can outlast an unconditional delete (guide/expiry.md), but the old version never remains.
-    (Racer.join, Racer.delete): [ABSENT, ([["bob"]], 1), ([["ann", "bob"]], 1)],
-    (Racer.shorten, Racer.delete): [ABSENT, ([["ann"]], 0)],
+    (Racer.join, Racer.delete): [ABSENT, ([["bob"]], 1)],
+    (Racer.shorten, Racer.delete): [ABSENT],
+}
+# [exemption: delayed-race] A delay or a distant site can give a delete and a rewrite different coordinators.
+RESULTS_AFTER_DELAY: dict[tuple[RacingCall, ...], list[State]] = {
+    (Racer.join, Racer.delete): [([["ann", "bob"]], 1)],
+    (Racer.shorten, Racer.delete): [([["ann"]], 0)],
 }
 
 
@@ -105,32 +113,44 @@ class Races:
         self.coverage: Counter[str] = Counter()
         self._simulation = simulation
         self._random = random
-        names = tuple(sorted(simulation.nodes))
-        self._racers = [Racer(simulation, names, random=random) for _ in range(2)]
-        self._referee = VirtualDriver(simulation, names, random=random)
+        self._names = tuple(sorted(simulation.nodes))
+        self._has_distant_sites = any(simulation.network.round_trips_ms.values())
+        self._racers: list[Racer] = []
+        self._referee = VirtualDriver(simulation, self._names, random=random)
 
     def begin(self) -> None:
-        pairs = [calls for calls in RESULTS if len(calls) == len(self._racers)]
+        shared = self._add_racers()
+        pairs = [calls for calls in RESULTS if len(calls) == len(shared)]
         for calls, bucket, number in product(pairs, (DEFAULT_BUCKET, LATEST), range(ROUNDS)):
             key = f"race-{calls[0].__name__}-{calls[1].__name__}-{number}".encode()
-            self.scripts.start(self._race(calls, (bucket, key)), self._referee)
+            # A client avoids a node after a delay, which must not excuse the races of other keys.
+            racers = self._add_racers() if calls in RESULTS_AFTER_DELAY else shared
+            self.scripts.start(self._race(calls, racers, (bucket, key)), self._referee)
+
+    def _add_racers(self) -> list[Racer]:
+        racers = [Racer(self._simulation, self._names, random=self._random) for _ in range(2)]
+        self._racers += racers
+        return racers
 
     def close(self) -> None:
         self.scripts.abandon()
         for driver in (self._referee, *self._racers):
             driver.close()
 
-    def _race(self, calls: tuple[RacingCall, ...], place: Key) -> Steps:
+    def _race(self, calls: tuple[RacingCall, ...], racers: list[Racer], place: Key) -> Steps:
         bucket, key = place
         yield from until_answered(make_put(key, encode_value(["ann"]), bucket, ttl_ms=HOUR_MS))
         applied: list[set[bool]] = [set() for _ in calls]  # For each call, whether it may have taken effect or not.
-        for racer, call, possibilities in zip(self._racers, calls, applied, strict=True):
+        for racer, call, possibilities in zip(racers, calls, applied, strict=True):
             self.scripts.start(self._run(partial(call, racer, bucket, key), possibilities), racer)
         while not all(applied):
             yield Pause(START_MS_MAX)
         yield Pause(LATE_MS)
         state = self._state_of(value_of((yield from until_answered(make_get(key, bucket)))))
         expected = [each for chosen in product(*applied) for each in RESULTS[tuple(compress(calls, chosen))]]
+        is_delayed = any(racer.has_delayed for racer in racers) or self._has_distant_sites
+        if is_delayed and all(True in each for each in applied):
+            expected += RESULTS_AFTER_DELAY.get(calls, [])
         self.coverage["races"] += 1
         self.coverage["races of two successful calls"] += all(each == {True} for each in applied)
         if state not in expected:
