@@ -310,6 +310,17 @@ def test_the_restore_job_fills_the_claim_of_a_pod_from_the_backup_volume(cluster
     assert (claim["spec"], restoring["securityContext"]) == (template["spec"], pod["securityContext"])
 
 
+def test_a_deleted_pod_serves_until_its_services_drop_it_and_then_has_time_to_stop(cluster, pod):
+    labels = cluster["StatefulSet/zdynamo"]["template"]["metadata"]["labels"]
+    (container,) = pod["containers"]
+
+    program, seconds = container["lifecycle"]["preStop"]["exec"]["command"]
+
+    assert all(spec["selector"] == labels for name, spec in cluster.items() if name.startswith("Service/"))
+    assert program == "sleep" and int(seconds) >= 5
+    assert pod["terminationGracePeriodSeconds"] - int(seconds) > 2 * STOP_S
+
+
 def test_clients_may_not_reach_the_peer_and_gossip_ports(cluster, pod):
     numbers = {port["name"]: port["containerPort"] for port in pod["containers"][0]["ports"]}
     nodes, clients = cluster["NetworkPolicy/zdynamo"]["ingress"]

@@ -96,7 +96,8 @@ spec:
       # Otherwise Kubernetes sets ZDYNAMO_HTTP_PORT, which a node rejects as a misspelt setting.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 30
+      # Includes the preStop hook.
+      terminationGracePeriodSeconds: 35
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -167,6 +168,10 @@ spec:
             - {name: gossip, containerPort: 7402}
             - {name: http, containerPort: 7403}
             - {name: redis, containerPort: 6379}
+          # Services still send new connections to a deleted pod for a moment, and a node refuses them after SIGTERM.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           # Allows time to open a large store.
           startupProbe:
             httpGet: {path: /healthz, port: http}
