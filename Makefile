@@ -19,10 +19,13 @@ unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which mus
 
 .PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture clean
 
-# The cluster is in zdynamo-data/, unless data/ already has one.
+# The cluster is in zdynamo-data/, unless data/ already has one. ARGS are options of `zdynamo local`.
+# Example: make run ARGS='--nodes 5 --redis-port 6380'
+DEFAULT_STORAGE = $(if $(HAS_ROCKSDB),$(if $(wildcard data/*/membership.json),--data data),--memory)
+CHOSEN_STORAGE = $(filter --memory --data --data=%,$(ARGS))
 run: $(RUNTIME_INSTALLED)
-	@test -n "$(HAS_ROCKSDB)" || echo "WARNING: nothing persists. The nodes run in memory, because this Python has no RocksDB. To store data on disk, $(ROCKSDB_REMEDY)." >&2
-	$(BIN)/zdynamo local --nodes 3 $(if $(HAS_ROCKSDB),$(if $(wildcard data/*/membership.json),--data data),--memory)
+	@test -n "$(HAS_ROCKSDB)$(CHOSEN_STORAGE)" || echo "WARNING: nothing persists. The nodes run in memory, because this Python has no RocksDB. To store data on disk, $(ROCKSDB_REMEDY)." >&2
+	$(BIN)/zdynamo local $(strip $(if $(CHOSEN_STORAGE),,$(DEFAULT_STORAGE)) $(ARGS))
 
 # Create the starter of docs/lab/index.md, or check it up to its first failing step.
 FILE := docs/lab/mine.py
