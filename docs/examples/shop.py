@@ -42,8 +42,8 @@ class SoldOut(Exception):
 def create_buckets(db: Client) -> None:
     """Create the buckets. If they exist, only check their types, which the application's token also permits."""
     # With quorums of one, customers can browse and fill their carts on either side of a network partition.
-    db.create_bucket("sessions", conflict="lww", expiry_ms=SESSION_TTL, r=1, w=1, exist_ok=True)
-    db.create_bucket("carts", conflict="set", expiry_ms=CART_TTL, r=1, w=1, exist_ok=True)
+    db.create_bucket("shop-sessions", conflict="lww", expiry_ms=SESSION_TTL, r=1, w=1, exist_ok=True)
+    db.create_bucket("shop-carts", conflict="set", expiry_ms=CART_TTL, r=1, w=1, exist_ok=True)
     db.create_bucket("flags", conflict="lww", exist_ok=True)
     # Stock and locks must be exact, so they need a majority.
     db.create_bucket("stock", consistency="linearizable", exist_ok=True)
@@ -90,8 +90,8 @@ class Shop:
 
     def __init__(self, db: Client) -> None:
         self.flags = Flags(db)
-        self._sessions = db.bucket("sessions", type=str)
-        self._carts = db.bucket("carts", type=list[str])
+        self._sessions = db.bucket("shop-sessions", type=str)
+        self._carts = db.bucket("shop-carts", type=list[str])
         self._stock = db.bucket("stock")
         self._jobs = db.bucket("jobs", type=StockReport)
         self._orders = db.bucket("orders", type=Order)

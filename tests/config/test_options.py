@@ -37,7 +37,7 @@ def test_the_commented_bucket_has_the_defaults(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
     path.write_text(re.sub("^# ?", "", commented[1] + commented[2], flags=re.MULTILINE))
 
-    assert load(path, {}, {}).buckets == {"carts": BucketSettings()}
+    assert load(path, {}, {}).buckets == {"notes": BucketSettings()}
 
 
 def test_the_example_buckets_in_the_reference_are_valid(tmp_path: Path) -> None:

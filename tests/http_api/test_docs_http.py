@@ -52,7 +52,7 @@ def test_the_javascript_example_shares_values_with_python(cluster: InProcessClus
 
     assert output.splitlines() == re.findall(r"; // (.*)", example)
     with cluster.client() as db:
-        assert db.get("user:ada", bucket="profiles").value == {"city": "Oslo"}
+        assert db.get("user:ada", bucket="people").value == {"city": "Oslo"}
 
 
 def without_line_ends(text: str) -> str:

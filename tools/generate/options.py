@@ -82,7 +82,7 @@ def toml() -> str:
 
 def bucket_example() -> str:
     """Render an example bucket table, commented out so that it defines no bucket."""
-    lines = [TOML_BUCKETS + f"# [{BUCKETS}.carts]"]
+    lines = [TOML_BUCKETS + f"# [{BUCKETS}.notes]"]
     for option in options(BUCKETS):
         explained = f"{option.description} {option.bounds}".strip()
         lines += [*textwrap.wrap(explained, WIDTH, initial_indent="# # ", subsequent_indent="# # ")]

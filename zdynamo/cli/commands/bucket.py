@@ -117,11 +117,11 @@ def create(
 
     Example: zdynamo bucket create locks --consistency linearizable
 
-    Example: zdynamo bucket create sessions --expiry 30m --conflict lww
+    Example: zdynamo bucket create sessions --expiry 1h --conflict lww
 
     Example: zdynamo bucket create carts --conflict set
 
-    Example: zdynamo bucket create orders --grouped
+    Example: zdynamo bucket create orders --grouped --conflict lww
     """
     model: Any = parse_option(partial(parse_choice, choices=get_args(Consistency)), consistency, "--consistency")
     settings = _given_settings(r, w, pr, pw, expiry, conflict)
