@@ -16,7 +16,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import pairwise, product
 from typing import Annotated, Literal, get_args
@@ -31,16 +31,15 @@ from harness.runner import CheckedResult
 from msgspec import Struct
 
 from benchmarks.failures.clusters import NAMES, zdynamo
-from benchmarks.redis_gateway.servers import FSYNC, RedisServer, find_program, query
+from benchmarks.redis_gateway.sentinels import REDIS_PORT, SENTINEL_PORT, running_sentinels
+from benchmarks.redis_gateway.servers import RedisServer, find_program, query, signal_all
 from benchmarks.redis_gateway.writers import LIBRARIES, example_of, library_version, writing
-from benchmarks.systems.system import running, version_of
+from benchmarks.systems.system import version_of
 
 Fault = Literal["kill", "freeze", "isolate", "unreachable"]
 System = Literal["zdynamo", "Redis"]
 
 VICTIM = NAMES[0]  # The first sentinel of every client, and the server that it names.
-FAILOVER_TIMEOUT_MS = 10_000  # After a split vote, the sentinels wait twice this long. The default is 180 s.
-REDIS_PORT, SENTINEL_PORT = 6379, 26379
 STEADY_WRITES = 20  # Each client makes this many writes before the fault, and after the failover.
 RECOVERY_SECONDS = 60.0  # The run fails if a client has not resumed after this long.
 GAP_TARGETS_MS = {"kill": 1_000, "freeze": 10_000, "isolate": 10_000, "unreachable": 10_000}
@@ -130,7 +129,7 @@ def measure(servers: Servers, hosts: Hosts, fault: Fault, seconds: float) -> Fig
     victim = (hosts.ip(VICTIM), REDIS_PORT)
     wait_until(lambda: all(servers.named_master(index) == victim for index in range(len(NAMES))))
     with run_folder("writers") as folder, ExitStack() as stack:
-        stack.callback(_signal_all, servers.victim_processes, signal.SIGKILL)  # A frozen process would outlive the run.
+        stack.callback(signal_all, servers.victim_processes, signal.SIGKILL)  # A frozen process would outlive the run.
         writers = {
             library: stack.enter_context(writing(library, example_of(library, servers.sentinels), folder))
             for library in LIBRARIES
@@ -159,15 +158,9 @@ def _longest_gap_ms(writes: dict[str, float], after_s: float) -> int:
 
 def _inject(fault: Fault, servers: Servers, hosts: Hosts) -> None:
     if fault in ("kill", "freeze"):
-        _signal_all(servers.victim_processes, signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
+        signal_all(servers.victim_processes, signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
     else:
         hosts.impair(hosts.links_of(VICTIM, Link(loss=1), clients=fault == "unreachable"))
-
-
-def _signal_all(processes: list[psutil.Process], number: int) -> None:
-    for process in processes:
-        with suppress(psutil.NoSuchProcess):
-            process.send_signal(number)
 
 
 @contextmanager
@@ -182,31 +175,9 @@ def _gateways(hosts: Hosts) -> Iterator[Servers]:
 
 @contextmanager
 def _sentinels(hosts: Hosts, program: str, down_after_ms: int) -> Iterator[Servers]:
-    """Start a primary, two replicas and three sentinels."""
-    primary, addresses = [hosts.ip(VICTIM), str(REDIS_PORT)], [(hosts.ip(name), SENTINEL_PORT) for name in NAMES]
-    settings = [
-        f"sentinel monitor mymaster {' '.join(primary)} 2",
-        f"sentinel down-after-milliseconds mymaster {down_after_ms}",
-        f"sentinel failover-timeout mymaster {FAILOVER_TIMEOUT_MS}",
-    ]
-
-    def redis_command(name: str) -> list[str]:
-        flags = [*FSYNC, "--protected-mode", "no", "--repl-diskless-sync-delay", "0"]
-        return [*hosts.command(name), program, *flags, *(["--replicaof", *primary] if name != VICTIM else [])]
-
-    def is_replicating() -> bool:
-        return all(b"connected" in (query((hosts.ip(name), REDIS_PORT), "ROLE") or ()) for name in NAMES[1:])
-
-    def has_discovered_all() -> bool:
-        found = (query(each, f"SENTINEL {kind} mymaster") for each in addresses for kind in ("REPLICAS", "SENTINELS"))
-        return all(len(instances or ()) == len(NAMES) - 1 for instances in found)
-
-    with run_folder("sentinel") as folder, running(list(map(redis_command, NAMES)), is_replicating) as redis:
-        for name in NAMES:
-            (folder / name).write_text("\n".join(settings))
-        commands = [[*hosts.command(name), program, str(folder / name), "--sentinel"] for name in NAMES]
-        with running(commands, has_discovered_all) as sentinels:
-            yield Servers(addresses, [psutil.Process(each[0].process.pid) for each in (redis, sentinels)])
+    with running_sentinels(hosts, program, down_after_ms) as servers:
+        addresses = [(hosts.ip(name), SENTINEL_PORT) for name in NAMES]
+        yield Servers(addresses, [psutil.Process(each.process.pid) for each in servers[VICTIM]])
 
 
 def show(comparison: Comparison) -> None:

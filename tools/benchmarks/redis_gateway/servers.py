@@ -1,7 +1,7 @@
 """One gateway and one Redis server on loopback, for the measurements without failures."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from shutil import which
 from typing import Annotated, Any
@@ -57,6 +57,12 @@ def running_redis(program: str, persistence: tuple[str, ...]) -> Iterator[Endpoi
     command = [program, "--bind", HOST, "--port", str(port), *persistence]
     with running([command], lambda: query((HOST, port), "PING") == "PONG") as (server,):
         yield Endpoint(port, psutil.Process(server.process.pid))
+
+
+def signal_all(processes: list[psutil.Process], number: int) -> None:
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            process.send_signal(number)
 
 
 def query(address: Address, command: str) -> Any:
