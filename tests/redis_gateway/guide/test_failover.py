@@ -23,8 +23,10 @@ WITHIN_SECONDS = 60.0
 def secured(library, example, authority):
     """Add the options from the guide's table."""
     if library == "redis-py":
-        options = f"dict(password={TOKEN!r}, ssl=True, ssl_ca_certs={str(authority)!r})"
-        return example.replace("kwargs={", f"kwargs={options} | {{").replace('"mymaster",', f'"mymaster", **{options},')
+        options = f"dict(password={TOKEN!r}, ssl_ca_certs={str(authority)!r})"
+        example = example.replace("SentinelManagedConnection", "SentinelManagedSSLConnection")
+        example = example.replace("kwargs={", f'kwargs={options} | {{"ssl": True, ')
+        return example.replace('"mymaster",', f'"mymaster", **{options},')
     constants = f"const TOKEN = {TOKEN!r}, ca = {authority.read_text()!r};\n"
     if library == "node-redis":
         return constants + example.replace("socket: {", "password: TOKEN, socket: { tls: true, ca,")

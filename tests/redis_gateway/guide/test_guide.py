@@ -1,4 +1,4 @@
-"""Run the examples of the Redis guide against `zdynamo local`, changing only the port."""
+"""Run the examples of the Redis guide against `zdynamo local`, changing only the ports."""
 
 import os
 import re
@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from benchmarks.redis_gateway.writers import example_of
+from fault_tests.browsing.recipes import read_recipe
 from redis import Redis
 from support.local import local
 
@@ -18,14 +20,13 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[3]
 GUIDE = (ROOT / "docs" / "guide" / "redis.md").read_text()
-BLOCK = re.compile(r"^```\w*\n(.*?)^```$", re.DOTALL | re.MULTILINE)
-DOCUMENTED_PORT = "6380"
+DOCUMENTED_PORTS = re.compile("638[012]")
 NODE_MODULES = Path(sys.prefix) / "node" / "node_modules"
 
 # Each program follows an example. It counts three visits in one session, and prints the counts.
 DJANGO_VISITS = """
 from django.conf import settings
-settings.configure(CACHES=CACHES, SESSION_ENGINE=SESSION_ENGINE, SECRET_KEY="test")
+settings.configure(**{name: value for name, value in globals().items() if name.isupper()}, SECRET_KEY="test")
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.http import HttpRequest, HttpResponse
 
@@ -66,6 +67,22 @@ for (let visit = 0; visit < 3; visit++) {
 server.close();
 await client.close();
 """
+VISITS = {"django-redis": DJANGO_VISITS, "flask-redis": FLASK_VISITS, "express": EXPRESS_VISITS}
+# Two threads skip the first gateway at the same time. The program prints how many gateways each still knows.
+CONCURRENT_DISCOVERY = """
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+both = threading.Barrier(2, timeout=60)
+Sentinel.check_master_state = lambda *_: both.wait() >= 0
+
+def discover(service):
+    Retry(ExponentialBackoff(), retries=25).call_with_retry(lambda: sentinel.discover_master(service), lambda _: None)
+    both.wait()
+    return len(set(sentinel.sentinels))
+
+print(*ThreadPoolExecutor(2).map(discover, ["mymaster"] * 2))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -76,13 +93,9 @@ def port() -> Iterator[int]:
         yield redis_port
 
 
-def section(title: str) -> str:
-    return GUIDE.split(f"\n## {title}\n")[1].split("\n## ")[0]
-
-
 def on_port(example: str, port: int) -> str:
-    assert DOCUMENTED_PORT in example
-    return example.replace(DOCUMENTED_PORT, str(port))
+    assert DOCUMENTED_PORTS.search(example)
+    return DOCUMENTED_PORTS.sub(str(port), example)
 
 
 def output_of(*command: str | Path) -> str:
@@ -92,32 +105,39 @@ def output_of(*command: str | Path) -> str:
     return done.stdout
 
 
-def check_sessions(framework: str, visits: str, interpreter: str, program: Path, port: int) -> None:
-    (example,) = BLOCK.findall(section(framework))
-    program.write_text(on_port(example, port) + visits)
+@pytest.mark.parametrize("release", [None, "0.7"], ids=["failover", "one-url"])
+@pytest.mark.parametrize("name", VISITS)
+def test_the_settings_store_sessions_in_database_0(name: str, release: str | None, port: int, tmp_path: Path) -> None:
+    assert NODE_MODULES.is_dir(), "run `make .venv/node/.installed`, as `make test-slow` does"
+    (tmp_path / "node_modules").symlink_to(NODE_MODULES)
+    interpreter, file = ("node", "example.mjs") if name == "express" else (sys.executable, "example.py")
+    (tmp_path / file).write_text(on_port(read_recipe(name, release).code, port) + VISITS[name])
 
     with Redis("127.0.0.1", port) as redis:
         before = set(redis.keys())
-        assert output_of(interpreter, program).split() == ["1", "2", "3"]
+        assert output_of(interpreter, tmp_path / file).split() == ["1", "2", "3"]
         (session,) = set(redis.keys()) - before
         assert b"visits" in redis.get(session)
         assert redis.ttl(session) > 0
 
 
-@pytest.mark.parametrize(
-    ("framework", "visits"), [("Django", DJANGO_VISITS), ("Flask", FLASK_VISITS)], ids=["django", "flask"]
-)
-def test_the_python_settings_store_sessions_in_the_cluster(
-    framework: str, visits: str, port: int, tmp_path: Path
-) -> None:
-    check_sessions(framework, visits, sys.executable, tmp_path / "example.py", port)
+def test_a_django_session_survives_the_change_from_one_url_and_a_cleared_cache(port: int) -> None:
+    old, new = (on_port(read_recipe("django-redis", release).code, port) for release in ("0.7", None))
+    cookies = output_of(sys.executable, "-c", old + DJANGO_VISITS + "print(cookies)").splitlines()[-1]
+    resume = f"from django.core.cache import cache; cache.clear(); cookies = {cookies}"
+
+    visits = output_of(sys.executable, "-c", new + DJANGO_VISITS.replace("cookies = {}", resume))
+
+    assert visits.split() == ["4", "5", "6"]
 
 
-def test_the_express_settings_store_sessions_in_the_cluster(port: int, tmp_path: Path) -> None:
-    assert NODE_MODULES.is_dir(), "run `make .venv/node/.installed`, as `make test-slow` does"
-    (tmp_path / "node_modules").symlink_to(NODE_MODULES)
+@pytest.mark.parametrize("name", ["django-redis", "flask-redis", "redis-py"])
+def test_threads_that_fail_over_together_forget_no_gateway(name: str, port: int) -> None:
+    example = example_of(name, []) if name == "redis-py" else read_recipe(name).code
+    gateways = [("127.0.0.1", free_ports(1)), ("127.0.0.1", port)]
+    example = re.sub("gateways = .*", f"gateways = {gateways}", example)
 
-    check_sessions("Express", EXPRESS_VISITS, "node", tmp_path / "example.mjs", port)
+    assert output_of(sys.executable, "-c", example + CONCURRENT_DISCOVERY).split() == ["2", "2"]
 
 
 def test_redis_cli_prints_the_output_in_the_guide(port: int) -> None:

@@ -1,0 +1,1 @@
+"""The parts of `tools/chaos.py web`, which judges availability at the browser."""
