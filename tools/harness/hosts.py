@@ -123,6 +123,19 @@ class Hosts:
         with self.entered(name):
             Path("/proc/sys/net/ipv4", setting).write_text(str(value))
 
+    def forward(self, ports: Mapping[int, Address]) -> None:
+        """Forward loopback ports of `LOCAL` to other hosts. The faults of the links apply. Raises: ClusterFailed."""
+        self.configure(LOCAL, "conf/all/route_localnet", 1)
+        rules = [
+            "add table ip ports",
+            "add chain ip ports output { type nat hook output priority -100; }",
+            "add chain ip ports postrouting { type nat hook postrouting priority 100; }",
+            f'add rule ip ports postrouting oifname "eth0" ip saddr 127.0.0.1 snat to {self.ip(LOCAL)}',
+        ]
+        for port, (ip, target_port) in ports.items():
+            rules.append(f"add rule ip ports output ip daddr 127.0.0.1 tcp dport {port} dnat to {ip}:{target_port}")
+        self._run(LOCAL, ["nft", "-f", "-"], rules)
+
     def connections(self, name: str) -> set[tuple[Address, Address]]:
         """Return the local and remote address of a host's TCP connections that are established and not backing off."""
         with self.entered(name):

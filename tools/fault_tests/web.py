@@ -1,0 +1,170 @@
+"""Check that the manual's settings for web frameworks hide a failed node from their users. Requires root.
+
+Each recipe runs unchanged under gunicorn, uvicorn or Node. Users log in, fill a cart, log out and replay the old
+cookie. Each of three nodes in turn, with its gateway, is restarted (SIGTERM), killed, isolated from the other nodes
+and frozen (SIGSTOP). `unreachable` also cuts it off from the web servers. A new worker starts during the first fault
+of each kind. With django, flask and fastapi, which use the Python client, half of the logouts race a save.
+
+A page counts towards the latest fault, and its latency counts from its scheduled time. The run fails after a failed
+page, an unwanted or undone logout, or a lost save. Only Express may fail pages, if a node is frozen or cut off.
+
+    tools/chaos.py web --recipes flask --key       12 faults, in about two minutes
+    tools/chaos.py web --short --rate 5 --recipes django flask fastapi django-redis flask-redis express
+    tools/chaos.py web --recipes django-redis --manual 0.7     fails, because it names one gateway
+"""
+
+import itertools
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, ExitStack
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from benchmarks.redis_gateway.writers import why_missing
+from harness.cluster import run_folder, wait_until
+from harness.hosts import Hosts
+from harness.output import show_rows
+from harness.releases import COMMITS
+from harness.runner import CheckedResult, non_negative
+from msgspec import Struct
+from msgspec.structs import astuple
+
+from fault_tests.browsing.recipes import Name, Recipe, read_recipe
+from fault_tests.browsing.stores import NAMES, Fault, Store, find_busiest_gateway, injected, running_nodes
+from fault_tests.browsing.users import Timeline, User
+from fault_tests.browsing.verdict import Page, Verdict, judge
+from fault_tests.browsing.web_servers import web_server
+from zdynamo.console import WrongUsage, note
+
+PAGES_PER_USER_S = 2
+HEALTHY_SECONDS = 2.0  # Before the first fault, and after the last recovery.
+REST_SECONDS = 3.5  # Between faults. It exceeds `redis.timeout_ms`, so errors count towards their fault.
+RECOVERY_SECONDS = 90.0  # The run fails if the servers are not healthy this long after a fault.
+EXPRESS_MAY_FAIL_IN = ("isolate", "freeze", "unreachable")  # The Redis guide warns of this.
+COLUMNS = ("Pages", "Failed pages", "Unwanted logouts", "Undone logouts", "Lost saves", "p50", "p99", "p99.9", "Max")
+
+
+class Options(Struct, kw_only=True):
+    recipes: Annotated[Sequence[Name], "recipes to run, concurrently on one cluster"] = ("django",)
+    manual: Annotated[str | None, "take the recipes from this release", {"choices": list(COMMITS)}] = None
+    faults: Annotated[Sequence[Fault], "faults to inject"] = ("restart", "kill", "isolate", "freeze")
+    seconds: Annotated[float, "duration of each fault"] = 5.0
+    rate: Annotated[int, "pages per second, for each recipe"] = 100
+    workers: Annotated[int, "number of processes of each web server"] = 2
+    key: Annotated[bool, "give the cluster a key, and the sites a token for their buckets"] = False
+    p999_ms: Annotated[
+        float, "limit of the p99.9 on the Python client, or 0 for no limit", {"type": non_negative(float)}
+    ] = 300.0
+    short: Annotated[
+        bool,
+        "inject each fault once, at the busiest gateway, and until the new workers have served a visit; "
+        "check no latency",
+    ] = False
+    keep: Annotated[Path | None, "keep the logs, the data and each recipe's pages in this directory"] = None
+
+
+class Result(CheckedResult):
+    recipes: dict[str, Verdict]
+
+
+class Experiment:
+    """Runs the sites and their users while the servers of a store fail."""
+
+    def __init__(self, options: Options, recipes: Sequence[Recipe], store: Store, hosts: Hosts, folder: Path) -> None:
+        self._options = options
+        self._recipes = recipes
+        self._store = store
+        self._hosts = hosts
+        self._folder = folder
+        self._timeline = Timeline()
+        self._pages: dict[str, list[Page]] = {recipe.name: [] for recipe in recipes}
+        self._users = max(1, options.rate // PAGES_PER_USER_S)
+        self._threads = ThreadPoolExecutor(len(recipes) * (self._users + 1))
+
+    def run(self, faults: Iterable[tuple[Fault, str]]) -> Result:
+        """Inject each fault into its server, and judge the pages. Raises: ClusterFailed."""
+        with self._threads, ExitStack() as servers:
+            ports = [
+                servers.enter_context(self._web_server(recipe, recipe.name, workers=self._options.workers))
+                for recipe in self._recipes
+            ]
+            self._timeline = Timeline()
+            try:
+                users = [user for site in zip(self._recipes, ports, strict=True) for user in self._start_users(*site)]
+                self._inject_all(faults)
+                self._timeline.recovered_s = self._timeline.elapsed_s()
+                self._timeline.end_s = self._timeline.recovered_s + HEALTHY_SECONDS
+                for user in users:
+                    user.result()
+            finally:
+                self._timeline.end_s = 0.0
+        for name, pages in self._pages.items():
+            (self._folder / name / "pages.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(pages))
+        verdicts: dict[str, Verdict] = {recipe.name: self._judge(recipe) for recipe in self._recipes}
+        problems = [f"{name}: {problem}" for name, verdict in verdicts.items() for problem in verdict.problems]
+        return Result(verdicts, problems=problems)
+
+    def _web_server(self, recipe: Recipe, directory: str, *, workers: int) -> AbstractContextManager[int]:
+        return web_server(recipe, self._folder / directory, self._store.environment, workers=workers)
+
+    def _start_users(self, recipe: Recipe, port: int) -> Iterator[Future[None]]:
+        rate = self._options.rate
+        for number in range(self._users):
+            schedule = itertools.count(start=number / rate, step=self._users / rate)
+            user = User(f"user{number}", port, self._timeline, schedule, self._pages[recipe.name])
+            yield self._threads.submit(user.browse, races=recipe.is_native)
+
+    def _inject_all(self, faults: Iterable[tuple[Fault, str]]) -> None:
+        time.sleep(HEALTHY_SECONDS)
+        for number, (fault, victim) in enumerate(faults, start=1):
+            pages = sum(map(len, self._pages.values()))
+            note(f"fault {number} at {self._timeline.elapsed_s():.1f} s, after {pages:,} pages: {fault} {victim}")
+            starting = self._recipes if fault != self._timeline.fault else ()
+            self._timeline.fault = fault
+            with injected(fault, victim, self._store, self._hosts):
+                visits = [self._threads.submit(self._visit_new_worker, recipe, number) for recipe in starting]
+                time.sleep(self._options.seconds)
+                if self._options.short:
+                    wait(visits)
+            time.sleep(REST_SECONDS)
+            wait_until(self._store.is_healthy, RECOVERY_SECONDS)
+            for visit in visits:
+                visit.result()
+
+    def _visit_new_worker(self, recipe: Recipe, fault_number: int) -> None:
+        """Start a worker on its own port, so that no other can serve its pages, and visit it without pauses."""
+        name = f"{recipe.name}-fault{fault_number}"
+        with self._web_server(recipe, name, workers=1) as port:
+            schedule = (self._timeline.elapsed_s() for _ in itertools.count())
+            User(name, port, self._timeline, schedule, self._pages[recipe.name]).visit(races=recipe.is_native)
+
+    def _judge(self, recipe: Recipe) -> Verdict:
+        return judge(
+            self._pages[recipe.name],
+            may_fail_in=EXPRESS_MAY_FAIL_IN if recipe.framework == "Express" else (),
+            p999_limit_ms=self._options.p999_ms if recipe.is_native and not self._options.short else 0,
+        )
+
+
+def run(options: Options) -> Result:
+    recipes = [read_recipe(name, options.manual) for name in dict.fromkeys(options.recipes)]
+    if "express" in options.recipes and (reason := why_missing()):
+        raise WrongUsage(reason)
+    with (
+        Hosts(NAMES) as hosts,
+        run_folder("web", options.keep) as folder,
+        running_nodes(hosts, folder, recipes, has_key=options.key) as nodes,
+    ):
+        experiment = Experiment(options, recipes, nodes, hosts, folder)
+        if options.short:
+            return experiment.run((fault, find_busiest_gateway(hosts)) for fault in options.faults)
+        return experiment.run(itertools.product(options.faults, NAMES))
+
+
+def show(result: Result) -> None:
+    for name, verdict in result.recipes.items():
+        print(f"{name}: {verdict.races} logouts raced a save. Latencies are in milliseconds.")
+        rows = [(fault, *astuple(figures)) for fault, figures in (verdict.by_fault | {"total": verdict.total}).items()]
+        show_rows(["FAULT", *map(str.upper, COLUMNS)], rows)
