@@ -25,6 +25,7 @@ Run a benchmark. Use an otherwise idle machine.
   capacity      cost of a request, and implied capacity, by cluster size
   double        failed requests and lost writes while a cluster doubles
   availability  failed requests and tail latency while a node has failed, compared with etcd
+  web-sessions  failed pages, logouts and latency of web frameworks while nodes fail, compared with Redis
   sites         latency from each of three sites compared with etcd, and the time to refill a distant node
   linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
@@ -56,6 +57,7 @@ MODULES = [
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
     "rebalance.drain", "rebalance.throttle", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
     "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
+    "failures.web_sessions",
 ]  # fmt: skip
 
 if __name__ == "__main__":

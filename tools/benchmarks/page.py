@@ -13,6 +13,7 @@ from msgspec.structs import astuple
 from peers import BASELINE, FSYNC, MEMORY, Comparison, Row, parse_row
 
 from benchmarks.consensus import linearizable as consensus
+from benchmarks.failures import web_sessions
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
@@ -58,6 +59,19 @@ AVAILABILITY_ETCD = """etcd has its default settings, including an election time
 endpoints in turn, and avoids one that fails or takes {retry_ms} ms until a background read succeeds. It then repeats
 the request on a healthy endpoint, and accepts the first response. This retry timeout sets etcd's p99.9 when a follower
 is paused, slow or isolated."""
+WEB = """In `tools/bench.py web-sessions`, users log in, fill a cart and log out, at {rate} pages per second. Each of
+three servers in turn is stopped and restarted, killed, isolated from the other servers and frozen, for {seconds:g} s
+each. Counts are sums over the runs. Latencies are in milliseconds and count from the scheduled time."""
+WEB_METHOD = """Each run is a [web test](../design/verification.md#web-applications) on a new cluster, with two workers
+of gunicorn, uvicorn or Node. The runs of Django {Django} alternate, and each of its pages also uses the cache. The next
+fault waits until all servers have rejoined, so the runs differ in length. Logouts race a save only in the Python sites
+on zdynamo, because the libraries for Redis can undo such a logout."""
+WEB_REDIS = """Redis {Redis} has a primary and two replicas, each with a sentinel, and `appendfsync always`. It fails
+over early (`down-after-milliseconds {down_after_ms}`), and an isolated primary soon refuses writes
+(`min-replicas-to-write 1`, `min-replicas-max-lag 1`). Django uses redis-py {redis-py} with the retries of the
+[Redis guide](../guide/redis.md#django), and timeouts of 1 s. Some faults affect only a replica, and no manual failover
+precedes a restart. A sentinel that was frozen starts no failover for 30 s, so the freezes come last, and the second
+and third may pass without one."""
 SYSTEMS = {
     "ordinary": "zdynamo, ordinary bucket",
     "etcd-leader": "etcd {version}, leader fails",
@@ -151,7 +165,7 @@ DURABILITY = {
 }
 EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync."""
 CHAPTERS = {  # The sections of each chapter, in the order of the page.
-    "Failures": ("availability", "linearizable-faults", "detection"),
+    "Failures": ("availability", "web", "linearizable-faults", "detection"),
     "Throughput": (
         "peers", "gets", "everyday", "linearizable", "batching", "ranges", "watch", "counters", "engines",
         "workloads", "sizes", "capacity-model", "capacity",
@@ -182,6 +196,7 @@ class Section(Struct, omit_defaults=True):
     redis: RateComparison | None = None
     idle_connections: IdleResult | None = None
     availability: FailureTable | None = None
+    web: web_sessions.Comparison | None = None
     sites: SiteLatencies | None = None
     throttle: ThrottleResult | None = None
     volume: large.Result | None = None
@@ -201,7 +216,7 @@ class Section(Struct, omit_defaults=True):
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.idle_connections
-        clients = self.availability or self.sentinel
+        clients = self.availability or self.sentinel or self.web
         result = comparison or clients or self.sites or self.throttle or self.volume or self.redis_import
         if result:
             return result.holds
@@ -261,6 +276,8 @@ def _render(name: str, sections: dict[str, Section], folder: Path) -> Iterator[s
     section = sections[name]
     if section.availability:
         yield from _availability([run.availability for run in section.runs if run.availability])
+    elif section.web:
+        yield from _web(section.web)
     elif section.sites:
         yield from _sites(section.sites)
     elif section.throttle:
@@ -305,6 +322,14 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
     if slow := [row for row in results if row.slow_puts_percent is not None]:
         share = _format_field(slow, "slow_puts_percent")
         yield f"While it was slow, the zdynamo node coordinated {share} percent of the puts."
+
+
+def _web(comparison: web_sessions.Comparison) -> Iterator[str]:
+    yield from ("### Web applications", WEB.format(rate=comparison.rate, seconds=comparison.seconds))
+    yield from (_table(header, rows) for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()))
+    yield WEB_METHOD.format_map(comparison.versions)
+    yield WEB_REDIS.format(down_after_ms=web_sessions.DOWN_AFTER_MS, **comparison.versions)
+    yield from (f"Error in {problem}." for problem in comparison.problems)
 
 
 def _format_field(rounds: Iterable[Struct], name: str) -> str:

@@ -9,6 +9,7 @@ runs on the same machine, good or bad, and the page reports all of them. A run r
     tools/bench.py report --only gets --baseline 0.6
     tools/bench.py report --only sentinel redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about four minutes
+    tools/bench.py report --only web                      as root; takes about 20 minutes
     tools/bench.py report --render                        measure nothing
     tools/bench.py report --render --peers-json FILE      use the saved output of tools/peers.py --json
 """
@@ -31,7 +32,7 @@ from msgspec.structs import replace
 
 import zdynamo
 from benchmarks.consensus import linearizable
-from benchmarks.failures import availability
+from benchmarks.failures import availability, web_sessions
 from benchmarks.page import GENERATED, SECTIONS, Section, write_page
 from benchmarks.rebalance import throttle
 from benchmarks.redis_gateway import (
@@ -66,6 +67,7 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("watch", "etcd", "etcd"),
     ("volume", "etcd", "etcd"),
     ("sentinel", "redis", "redis-server"),
+    ("web", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
     ("import", "redis", "redis-server"),
 ]
@@ -77,6 +79,8 @@ REQUIREMENTS = [  # The section, and a function that returns the reason why it c
     ("sites", why_unavailable),
     ("sentinel", why_unavailable),
     ("sentinel", writers.why_missing),
+    ("web", why_unavailable),
+    ("web", writers.why_missing),
 ]
 
 
@@ -205,6 +209,9 @@ def _measure_comparison(name: str, options: Options, environment: str) -> Sectio
     if name == "sentinel":
         clients = sentinel_clients.Options(rounds=options.rounds, redis=redis)
         return Section(environment, clients.rounds, clients.seconds, sentinel=sentinel_clients.run(clients))
+    if name == "web":
+        pages = web_sessions.run(web_sessions.Options(rounds=options.rounds, redis=redis))
+        return Section(environment, options.rounds, seconds=0.0, web=pages)
     if name == "redis":
         rates = redis_benchmark.run(
             redis_benchmark.Options(seconds=options.seconds, rounds=options.rounds, redis=redis)

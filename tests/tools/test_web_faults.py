@@ -1,0 +1,47 @@
+"""The manual's settings for web frameworks, under real web servers while nodes fail."""
+
+import pytest
+from benchmarks import page
+from benchmarks.failures import web_sessions
+from fault_tests import web
+from fault_tests.browsing.recipes import SECTIONS, read_recipe
+from fault_tests.browsing.verdict import Page, judge
+from support.hosts import needs_hosts
+
+from zdynamo.console import WrongUsage
+
+
+@pytest.fixture
+def few_partitions(monkeypatch):
+    monkeypatch.setenv("ZDYNAMO_CLUSTER_PARTITIONS", "16")
+
+
+@needs_hosts
+@pytest.mark.timeout(600)
+def test_every_recipe_keeps_its_sessions_during_each_kind_of_fault(few_partitions):
+    options = web.Options(recipes=list(SECTIONS), short=True, key=True, rate=4, seconds=1)
+
+    result = web.run(options)
+
+    assert result.problems == []
+    assert all(set(result.recipes[name].by_fault) >= set(options.faults) for name in SECTIONS)
+    assert sum(verdict.races for verdict in result.recipes.values()) > 0
+
+
+def test_a_recipe_that_a_release_lacks_is_refused():
+    with pytest.raises(WrongUsage, match=r"applications\.md of release 0\.7"):
+        read_recipe("fastapi", "0.7")
+
+
+def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_errors(tmp_path):
+    pages = [Page(visitor="ada", action="view", status=500, fault="kill", latency_ms=ms) for ms in (1, 9, 2)]
+    runs = {web_sessions.OURS: [judge([each]) for each in pages]}
+    versions = dict.fromkeys(["Redis", "Django", "redis-py"], "1")
+    section = page.Section("", 3, 0.0, web=web_sessions.Comparison(runs, versions, 100, 5.0, problems=["a site"]))
+
+    text = page.write_page({"web": section}, tmp_path).read_text()
+
+    assert "| Django on zdynamo | 3 | 3 | 3 | 0 | 0 | 0 | 2 (1 to 9) |" in text
+    assert "| Django on zdynamo | 2 (1 to 9), 3 failed |" in text
+    assert "Error in a site." in text
+    assert not section.is_valid
