@@ -27,6 +27,7 @@ from zdynamo.simulation.virtual_driver import VirtualDriver
 HOUR_MS = 3_600_000  # The initial TTL of each key.
 ROUNDS = 2  # Of each race, in each bucket.
 START_MS_MAX = 20  # The calls of a race start within this time.
+DISCOVERY_MS = 100  # Enough for a new client to learn the owners and measure their distances.
 LATE_RATIO = 0.1  # The share of writes that are delayed.
 LATE_MS = 1_200  # Longer than a client waits before it retries a conditional write.
 
@@ -55,8 +56,7 @@ class Racer(VirtualDriver):
         return self._update(bucket, key, list, Expire, ttl_ms=HOUR_MS // 4)
 
     def delete(self, bucket: str, key: bytes) -> Steps:
-        yield from until_answered(make_get(key, bucket))  # [exemption: first-delete] The client learns the owners.
-        return (yield from ask(make_delete(key, bucket), changed_by))
+        return ask(make_delete(key, bucket), changed_by)
 
     def _update(
         self, bucket: str, key: bytes, function: Function, kind: type[Update] = Update, ttl_ms: int = HOUR_MS
@@ -140,6 +140,9 @@ class Races:
     def _race(self, calls: tuple[RacingCall, ...], racers: list[Racer], place: Key) -> Steps:
         bucket, key = place
         yield from until_answered(make_put(key, encode_value(["ann"]), bucket, ttl_ms=HOUR_MS))
+        if calls in RESULTS_AFTER_DELAY:  # [exemption: first-delete]
+            self.scripts.start(until_answered(make_get(key, bucket)), racers[calls.index(Racer.delete)])
+            yield Pause(DISCOVERY_MS)
         applied: list[set[bool]] = [set() for _ in calls]  # For each call, whether it may have taken effect or not.
         for racer, call, possibilities in zip(racers, calls, applied, strict=True):
             self.scripts.start(self._run(partial(call, racer, bucket, key), possibilities), racer)
