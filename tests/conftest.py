@@ -1,6 +1,7 @@
-"""Global test setup: the split into quick and slow tests, seeded property tests, and a check for leaked threads."""
+"""Global test setup: the split into quick and slow tests, seeded property tests, and checks for hidden failures."""
 
 import gc
+import logging
 import re
 import signal
 import sys
@@ -14,6 +15,7 @@ from hypothesis.internal.conjecture import providers
 from hypothesis.internal.entropy import deterministic_PRNG
 from zmq.utils.garbage import GarbageCollectorThread
 
+from zdynamo.client.io.recovery import IO_FAILED
 from zdynamo.system.machine import BOOT_TIME, DARWIN_BIRTH, LINUX_BIRTH
 
 QUICK = "not slow"
@@ -100,6 +102,41 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
     programs = sorted(set(started_programs) - NODE_PROGRAMS)
     if programs and not (item.get_closest_marker("slow") or item.get_closest_marker("starts_process")):
         pytest.fail(f"a quick test started {', '.join(programs)}: mark it with @pytest.mark.slow", pytrace=False)
+
+
+class ClientErrors:
+    """The errors from which clients have recovered. A test that injects one sets `expected` to its class."""
+
+    def __init__(self) -> None:
+        self.logged: list[BaseException] = []
+        self.expected: type | tuple[()] = ()
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if record.msg == IO_FAILED:
+            self.logged.append(record.exc_info[1])
+        return True
+
+
+@pytest.fixture(scope="session")
+def recorded_client_errors() -> ClientErrors:
+    """Record for the whole session, which includes the setup of fixtures that several tests share."""
+    recorded = ClientErrors()
+    logging.getLogger("zdynamo").addFilter(recorded)
+    return recorded
+
+
+@pytest.fixture(autouse=True)
+def client_errors(recorded_client_errors: ClientErrors) -> Iterator[ClientErrors]:
+    """Fail a test in which a client has recovered from an unexpected error, because recovery would hide a bug."""
+    yield recorded_client_errors
+
+    unexpected = [
+        error for error in recorded_client_errors.logged if not isinstance(error, recorded_client_errors.expected)
+    ]
+    recorded_client_errors.logged = []
+    recorded_client_errors.expected = ()
+    if unexpected:
+        raise AssertionError("a client's I/O failed") from unexpected[0]
 
 
 @pytest.fixture(autouse=True)

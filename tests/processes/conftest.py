@@ -16,6 +16,8 @@ def launcher(folder: Path) -> Iterator[Nodes]:
         yield nodes
     finally:
         nodes.stop()
+    failed = [log for log in folder.glob("*.log") if b"gateway.io_failed" in log.read_bytes()]
+    assert not failed, "a gateway has recovered from an unexpected error"
 
 
 @pytest.fixture

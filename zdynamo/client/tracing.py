@@ -7,7 +7,7 @@ from opentelemetry import trace
 from opentelemetry.trace import Span, SpanKind, TracerProvider
 
 from zdynamo.client.engine.calls import Batch, Call, Submission
-from zdynamo.client.engine.outcomes import DeadlinePassed, DriverEnded, NoNodeReached, NothingSent
+from zdynamo.client.engine.outcomes import DeadlinePassed, DriverEnded, IoFailed, NoNodeReached, NothingSent
 from zdynamo.protocol.client import DataRequest
 from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.traces import NOT_SAMPLED
@@ -19,6 +19,7 @@ OUTCOMES: dict[type, str] = {
     DeadlinePassed: "deadline_exceeded",
     NoNodeReached: "unreachable",
     NothingSent: "overloaded",
+    IoFailed: "failed",
     DriverEnded: "failed",
 }
 

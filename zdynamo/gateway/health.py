@@ -2,7 +2,7 @@
 
 from zdynamo.admin.readiness import bucket_problems
 from zdynamo.client.api.validation import UNSENT
-from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached
+from zdynamo.client.engine.outcomes import DeadlinePassed, IoFailed, NoNodeReached
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import NotAllowed, RequestError
 from zdynamo.gateway.views import NodeView, find_view, view_at
@@ -12,7 +12,9 @@ from zdynamo.protocol.client import DescribeNode
 async def is_responding(client: LoopClient, node: str, timeout_ms: int) -> bool:
     """Return True if the node at an address responds, even with a refusal, as it does until it has joined."""
     outcome = await client.ask(DescribeNode(UNSENT, ""), timeout_ms, at=node)
-    return bool(outcome.last) if isinstance(outcome, DeadlinePassed) else not isinstance(outcome, NoNodeReached)
+    if isinstance(outcome, DeadlinePassed):
+        return bool(outcome.last)
+    return not isinstance(outcome, NoNodeReached | IoFailed)
 
 
 def node_problems(view: NodeView) -> list[str]:

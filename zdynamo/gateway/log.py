@@ -1,5 +1,6 @@
 """The log of a gateway process, in the format and at the level of its parent."""
 
+import traceback
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -20,6 +21,11 @@ class ProcessLog:
     def note(self, level: str, name: str, fields: dict[str, object]) -> None:
         """Log an event. Frequent repeats are counted instead of logged."""
         self._log.change(level, name, fields)
+
+    def note_io_error(self, error: BaseException) -> None:
+        """Log an unexpected error of the gateway's client, without its message, which could contain a key or value."""
+        trace = "".join(traceback.format_tb(error.__traceback__))
+        self.note("error", "gateway.io_failed", {"error": type(error).__name__, "traceback": trace})
 
     @cached_property
     def _log(self) -> "Log":

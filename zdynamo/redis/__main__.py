@@ -18,7 +18,9 @@ async def serve(settings: GatewaySettings) -> None:
     """Serve Redis clients until the parent exits or signals. Raises: ConfigError."""
     log = ProcessLog(settings.served_by, settings.log)
     metrics = Metrics(*settings.redis_metrics)
-    server = create_server(LoopClient(*settings.members), settings.redis, metrics, log)
+    client = LoopClient(*settings.members)
+    client.report_io_error = log.note_io_error
+    server = create_server(client, settings.redis, metrics, log)
     await serve_until_stopped(server, socket.socket(fileno=settings.listen), settings.certificate, log)
 
 

@@ -16,7 +16,7 @@ from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.update import StepsTo
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Batch, Call
-from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome, answer_of, changed_by, raw_outcome
+from zdynamo.client.engine.outcomes import DeadlinePassed, IoFailed, Outcome, answer_of, changed_by, raw_outcome
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import (
     Absent,
@@ -39,6 +39,7 @@ READS_PER_BATCH = 64  # Below `CUTOFF_LEVEL`. The client holds their values in m
 CLOCK_WAIT_MS = 250  # If a member does not report its time by then, another node's estimate replaces it.
 ROUNDING_MS = 1  # A cutoff is computed from two clocks that are each truncated to milliseconds.
 FUTURE_MS = 60_000  # A timestamp that is further ahead stems from a wrong clock, and does not spare its key.
+MAYBE_APPLIED = (Done, OutcomeUnknown, DeadlinePassed, IoFailed)
 
 Progress = Callable[[int], None]  # Receives the number of keys deleted so far.
 
@@ -95,7 +96,7 @@ class BulkDelete:
                 else:
                     more = False
             outcomes = yield from self.delete_keys(bucket, keys)
-            self._may_have_deleted |= any(isinstance(each, Done | OutcomeUnknown | DeadlinePassed) for each in outcomes)
+            self._may_have_deleted |= any(isinstance(each, MAYBE_APPLIED) for each in outcomes)
             deleted += sum(map(changed_by, outcomes))
             if progress is not None:
                 progress(deleted)

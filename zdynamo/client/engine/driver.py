@@ -97,14 +97,16 @@ class Driver(ABC):
     def _complete(self, completed: list[Complete]) -> None:
         """Deliver the outcomes and wake each event loop once."""
         wakes: set[Callable[[], None]] = set()
-        for complete in completed:
-            submission = complete.submission
-            self._pending.pop(submission, None)
-            wake = submission.completion(complete.outcome)
-            if wake is not None:
-                wakes.add(wake)
-        for wake in wakes:
-            wake()
+        try:
+            for complete in completed:
+                submission = complete.submission
+                self._pending.pop(submission, None)
+                wake = submission.completion(complete.outcome)
+                if wake is not None:
+                    wakes.add(wake)
+        finally:
+            for wake in wakes:
+                wake()
 
     def _end(self, end: Outcome) -> None:
         """Complete all pending and queued submissions with `end`."""

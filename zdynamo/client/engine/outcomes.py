@@ -10,6 +10,7 @@ from zdynamo.protocol.linearizable import version_in
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
 CLOSED = "the client is closed; a write in flight may or may not have been stored"
+IO_ERROR = "an unexpected {} interrupted the client's I/O (see its log)"
 STALE = "the write was not applied because newer writes of the key kept overtaking it: retry with a longer deadline"
 
 T = TypeVar("T")
@@ -48,13 +49,20 @@ NOT_STARTED = NothingSent(
 )
 
 
+class IoFailed(Struct, frozen=True):
+    """An unexpected error in the client's I/O interrupted the request. The client remains usable."""
+
+    cause: str
+    may_be_applied: bool
+
+
 class DriverEnded(Struct, frozen=True):
-    """The client closed or its I/O thread failed during the call. A write may or may not have been stored."""
+    """The client was closed, or its I/O thread cannot run. A write may or may not have been stored."""
 
     error: BaseException
 
 
-Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | DriverEnded
+Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | IoFailed | DriverEnded
 
 
 def context_of(outcome: Outcome) -> bytes:
@@ -77,7 +85,7 @@ def answer_of(outcome: Outcome, expected: type[T]) -> T:
 
 
 def raw_outcome(outcome: Any) -> Any:
-    """Return the outcome unchanged, even a failure. Raise only if the client closed or its I/O thread failed."""
+    """Return the outcome unchanged, even a failure. Raise only the error of `DriverEnded`."""
     if type(outcome) is DriverEnded:
         raise outcome.error
     return outcome
@@ -111,6 +119,10 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.Unreachable(
                 f"no node could be reached at {places}: {problem or 'check that a node is running'}"
             )
+        case IoFailed(cause=cause, may_be_applied=True):
+            raise errors.OutcomeUnknown(needed=1, got=0, reason=f"{IO_ERROR.format(cause)}: read before retrying")
+        case IoFailed(cause=cause):
+            raise errors.Refused(f"{IO_ERROR.format(cause)}: try again", retry=True)
         case DriverEnded(error=error):
             raise error
         case other:

@@ -2,9 +2,11 @@
 
 from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its own
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from zdynamo.errors import DeadlineExceeded, ZdynamoError
+from zdynamo.system.greenlets import new_queue
 
 GRACE_MS = 1_000  # A call fails this long after its deadline even if the I/O thread is stalled.
 
@@ -33,6 +35,12 @@ def wait_for_outcome(outcomes: "SimpleQueue[Any]", deadline_ms: int) -> Any:
         return outcomes.get(timeout=max(0, deadline_ms + GRACE_MS) / 1000)
     except Empty:
         raise overdue(deadline_ms) from None
+
+
+def pause(for_s: float) -> None:
+    """Sleep on any thread or greenlet. Under gevent, `time.sleep` would leak an event loop in a native thread."""
+    with suppress(Empty):
+        new_queue().get(timeout=for_s)
 
 
 def overdue(deadline_ms: int) -> DeadlineExceeded:

@@ -77,7 +77,7 @@ class CallFuture(Future[Any]):
         """Run or defer the callbacks. `Future` calls this after it has woken its waiters."""
         invoke = Future._invoke_callbacks  # type: ignore[attr-defined]  # The stubs omit it.
         if self.callback_queue and self._done_callbacks:  # type: ignore[attr-defined]
-            self.callback_queue.put(CallFuture(self.within_ms), read=invoke, outcome=self)
+            self.callback_queue.run(invoke, self)
         else:
             invoke(self)
 
@@ -148,6 +148,10 @@ class FutureQueue:
         else:
             self._waiting[future] = monotonic()
             self._arrived.put((future, read, outcome))
+
+    def run(self, function: Callable[[Any], Any], argument: Any) -> None:
+        """Call a function on a worker, and discard its result or exception."""
+        self.put(CallFuture(within_ms=0), read=function, outcome=argument)
 
     def check_workers(self) -> int | None:
         """Replace the worker if it is blocked. Return the milliseconds until the next check, or None if idle."""

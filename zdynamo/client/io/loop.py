@@ -7,7 +7,7 @@ would cost more than handling the request. The loop must have `add_reader`: see 
 import asyncio
 from collections.abc import Callable
 from contextvars import Context
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import zmq
@@ -22,6 +22,7 @@ from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import CLOSED, DriverEnded, Outcome, raw_outcome
 from zdynamo.client.io.connection import ANONYMOUS
 from zdynamo.client.io.loop_delivery import LoopDelivery
+from zdynamo.client.io.recovery import RESTART_S, RecoveringDriver, Report, log_io_error
 from zdynamo.client.io.sockets import Sockets, earliest
 from zdynamo.client.values import Resolver
 from zdynamo.errors import RequestError
@@ -31,7 +32,7 @@ from zdynamo.system.connections import new_context
 from zdynamo.system.monotonic import now_ms
 
 
-class IoLoop(Driver):
+class IoLoop(RecoveringDriver):
     """Performs a client's I/O on one event loop.
 
     All work waits for the end of the loop's iteration, so that the calls of one iteration share a frame. Callbacks run
@@ -44,14 +45,18 @@ class IoLoop(Driver):
         *,
         context: "zmq.Context[Any] | None",
         credentials: tuple[Credential, ...] = (OPEN,),
+        report: Report = log_io_error,
     ) -> None:
-        super().__init__(new_core())
+        super().__init__(new_core, report)
         self._loop = asyncio.get_running_loop()
         self._own_context = context is None
         self._context: zmq.Context[Any] = context or new_context()
         self._variables = Context()
         self._signalled: dict[int, None] = {}  # The descriptors that the loop has found readable.
-        self._sockets = Sockets(self._context, credentials=credentials, opened=self._opened, closing=self._closing)
+        self._new_sockets = partial(
+            Sockets, self._context, credentials=credentials, opened=self._opened, closing=self._closing
+        )
+        self._sockets = self._new_sockets()
         self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at_ms = 0  # When `_timer` fires.
@@ -72,22 +77,39 @@ class IoLoop(Driver):
             self._timer.cancel()
         self._sockets.close()
         if self._own_context:
-            self._context.term()
+            self._context.destroy(0)
         if not self._loop.is_closed():
             self._end(DriverEnded(RequestError(CLOSED, may_be_applied=True)))
 
     def _run_once(self) -> None:
         """Process events until idle. ZeroMQ descriptors are edge-triggered, and a send can consume the edge."""
         self._scheduled = False
-        while not self._closed:
-            signalled, self._signalled, now = self._signalled, {}, now_ms()
-            is_due = self._due_ms is not None and self._due_ms <= now
-            # A response may have arrived since the loop polled, and must not count as late.
-            events = self._sockets.wait(0) if is_due else self._sockets.read(signalled)
-            if not (events or self._inbox or is_due):
-                self._set_timer(now)
-                return
-            self._turn(events, now_ms(), self._sockets)
+        try:
+            while not (self._closed or self._has_failed):
+                signalled, self._signalled, now = self._signalled, {}, now_ms()
+                is_due = self._due_ms is not None and self._due_ms <= now
+                # A response may have arrived since the loop polled, and must not count as late.
+                events = self._sockets.wait(0) if is_due else self._sockets.read(signalled)
+                if not (events or self._inbox or is_due):
+                    self._set_timer(now)
+                    return
+                self._turn(events, now_ms(), self._sockets)
+        except Exception as error:
+            self._on_error(error)
+
+    def _on_error(self, error: Exception) -> None:
+        self._loop.call_later(RESTART_S, self._restart)
+        self._sockets.close()
+        self._fail_calls(error)
+
+    def _restart(self) -> None:
+        try:
+            if not self._closed:
+                self._sockets = self._new_sockets()
+                self._replace_core()
+                self._run_once()
+        except Exception as error:
+            self._on_error(error)
 
     def _set_timer(self, now: int) -> None:
         """Schedule the next wake-up. Keep an existing earlier timer, because waking early is harmless."""
@@ -133,6 +155,7 @@ class LoopClient(AsyncClient):
     _io: Driver | None = None
     # Returns the token for the current call, or None to use the client's token.
     token_shown: Callable[[], bytes | None] | None = None
+    report_io_error: Report = staticmethod(log_io_error)  # Replace it before the first call.
     _direct_delivery: DirectDelivery | None = None
 
     def _driver(self) -> Driver:
@@ -142,7 +165,9 @@ class LoopClient(AsyncClient):
         return self._io
 
     def _open(self) -> Driver:
-        return IoLoop(self._core_factory(), context=self._context, credentials=self._credentials)
+        return IoLoop(
+            self._core_factory(), context=self._context, credentials=self._credentials, report=self.report_io_error
+        )
 
     def _delivery(self) -> LoopDelivery:
         if self._direct_delivery is None:

@@ -11,6 +11,7 @@ state are therefore checked directly.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -73,7 +74,8 @@ class Sockets:
 
     def close(self) -> None:
         for address in list(self._connections):
-            self.disconnect(address)
+            with suppress(Exception):  # One broken socket must not keep the others open.
+                self.disconnect(address)
         self._unwatch(self._names.fd)
 
     def connect(self, address: str) -> None:

@@ -11,16 +11,18 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from functools import partial
 from typing import Any
 
 import zmq
 
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
-from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import CLOSED, DriverEnded
+from zdynamo.client.io.completions import pause
 from zdynamo.client.io.futures import FutureQueue
+from zdynamo.client.io.recovery import RESTART_S, RecoveringDriver, log_io_error
 from zdynamo.client.io.sockets import Sockets
 from zdynamo.errors import RequestError
 from zdynamo.security.tokens import OPEN, Credential
@@ -33,7 +35,7 @@ JOIN_S = 2.0  # The thread only has to close its sockets.
 ENDED = -1  # Replaces the ID of a finished thread, because thread IDs are reused.
 
 
-class IoThread(Driver):
+class IoThread(RecoveringDriver):
     """Performs a client's I/O on a thread that starts with the first request. It must not be used after a fork."""
 
     def __init__(
@@ -43,9 +45,8 @@ class IoThread(Driver):
         context: "zmq.Context[Any] | None",
         credentials: tuple[Credential, ...] = (OPEN,),
     ) -> None:
-        super().__init__(new_core())
         self.futures = FutureQueue()
-        self._new_core = new_core
+        super().__init__(new_core, report=partial(self.futures.run, log_io_error))  # Log handlers are user code.
         self._context = context
         self._credentials = credentials
         self._waker = new_waker()
@@ -84,14 +85,27 @@ class IoThread(Driver):
         self._thread, self._ident = current_thread(), threading.get_ident()
         ended = DriverEnded(RequestError(CLOSED, may_be_applied=True))
         try:
-            with self._connected(self._waker) as sockets:
-                while not self._closing:
-                    self._run_once(sockets)
+            while not self._closing:
+                self._serve()
         except BaseException as error:  # Callers must never wait for a dead thread.
             ended = DriverEnded(error)
         self._ended, self._ident = ended, ENDED
         self._end(ended)
         self.futures.close()
+
+    def _serve(self) -> None:
+        """Serve calls until the client closes or an error occurs. Raise only if the context has been terminated."""
+        try:
+            if self._has_failed:
+                self._replace_core()
+            with self._connected(self._waker) as sockets:
+                while not self._closing:
+                    self._run_once(sockets)
+        except BaseException as error:
+            if isinstance(error, zmq.ContextTerminated) or (self._context and self._context.closed):
+                raise
+            self._fail_calls(error)
+            pause(RESTART_S)
 
     def _run_once(self, sockets: Sockets) -> None:
         wait_ms = self.futures.check_workers()
@@ -114,9 +128,13 @@ class IoThread(Driver):
         if threading.get_ident() != self._ident:
             self._core = other._core  # The I/O thread no longer uses the old core.
         other._inbox.extend(events)
-        with other._connected() as sockets:
-            while other._inbox or other._pending:
-                other._run_once(sockets)
+        other.futures.close()  # It must not start a worker.
+        try:
+            with other._connected() as sockets:
+                while other._inbox or other._pending:
+                    other._run_once(sockets)
+        except Exception as error:
+            other._fail_calls(error)
 
     @contextmanager
     def _connected(self, waker: Waker | None = None) -> Iterator[Sockets]:
