@@ -207,3 +207,19 @@ def test_the_asyncio_client_has_the_bucket_and_atomic_methods(zdynamo_cluster) -
         return [(await db.get("n", bucket="sums")).value, (await db.buckets())[-1].expiry_ms]
 
     assert asyncio.run(main()) == ["6010", 60_000]
+
+
+@pytest.mark.zdynamo(nodes=1, partitions=1)
+def test_a_lock_warns_if_no_thread_can_renew_it(zdynamo_cluster, monkeypatch, caplog) -> None:
+    def start(_):
+        raise RuntimeError("can't start new thread")
+
+    db = zdynamo_cluster.client(deadline_ms=SETUP_MS)
+    db.members()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start)
+        with db.lock("job", bucket=EXACT, ttl_ms=SETUP_MS) as lock:
+            assert lock.held
+
+    assert "a lock will not be renewed" in caplog.text

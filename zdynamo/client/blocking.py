@@ -1,5 +1,6 @@
 """The blocking client. Calls wait until the response arrives or the deadline passes."""
 
+import logging
 import os
 import time
 from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its own
@@ -32,6 +33,11 @@ from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.system.daemons import start_daemon
 from zdynamo.system.greenlets import new_queue
 from zdynamo.system.platforms import LOCK_WAIT_MS_MAX
+
+NOT_RENEWED = (
+    "a lock will not be renewed, because the program is exiting or cannot start another thread: "
+    "call its renew(), or release it within ttl_ms"
+)
 
 
 def blocking(
@@ -268,9 +274,12 @@ class Client(BaseClient[V, N]):
         return Watch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver, self._sleep_until_woken)
 
     def close(self) -> None:
-        """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat."""
+        """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat.
+
+        The callbacks of completed calls finish first, unless a callback is the caller or none finishes for 5 seconds.
+        """
         if isinstance(driver := self._drivers.get(os.getpid()), IoThread):
-            driver.futures.wait_for_callbacks()  # First, because they may call the client.
+            driver.wait_for_callbacks()  # First, because they may call the client.
         self._shut_down()
 
     def __enter__(self) -> Self:
@@ -332,7 +341,11 @@ class Client(BaseClient[V, N]):
                 self._background.discard(stop)
 
         self._background.add(stop)
-        start_daemon(run, "zdynamo-lease")
+        with suppress(RuntimeError):  # The process is at its limit of threads.
+            if start_daemon(run, "zdynamo-lease"):
+                return stop
+        self._background.discard(stop)
+        logging.getLogger("zdynamo").warning(NOT_RENEWED)
         return stop
 
     def _sleep(self, for_ms: float) -> None:

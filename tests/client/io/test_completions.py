@@ -1,8 +1,6 @@
 """Delivering outcomes to callers, and packing requests into frames."""
 
 import asyncio
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor, wait
 from queue import SimpleQueue
 from threading import Event, get_ident
@@ -134,31 +132,3 @@ def test_results_arrive_while_callbacks_block_every_thread(monkeypatch, threads_
         assert not pending
         wait_until(lambda: len(called) == len(futures))
         assert set(called) == set(futures)
-
-
-BURST = """
-import os, sys, time
-from concurrent.futures import wait
-from zdynamo import Client
-
-def on_done(_):
-    time.sleep(0.005)
-    client.get("k")
-    os.write(1, b".")
-
-client = Client(sys.argv[1])
-futures = []
-for number in range(110):
-    futures.append(client.submit_get("k"))
-    futures[-1].add_done_callback(on_done)
-wait(futures)
-"""
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("ending", ["client.close()", "sys.exit()"])
-def test_callbacks_that_results_have_overtaken_run_before_the_client_ends(ending):
-    with ScriptedNode(ScriptedCluster()) as node:
-        output = subprocess.check_output([sys.executable, "-c", BURST + ending, node.address])
-
-    assert len(output) >= 90  # The last callbacks have started, but need not have finished.

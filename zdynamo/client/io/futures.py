@@ -8,7 +8,6 @@ A worker runs a future's callbacks itself, which saves a thread switch. If it fa
 queue with separate workers, so that results do not wait for callbacks.
 """
 
-import atexit
 from _queue import SimpleQueue  # not from `queue`, where gevent puts its own
 from collections import deque
 from collections.abc import Callable
@@ -16,22 +15,21 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from sys import is_finalizing
-from time import monotonic, sleep
+from time import monotonic
 from typing import Any
-from weakref import WeakSet
 
+from zdynamo.client.io.callbacks import TrackedFuture
 from zdynamo.client.io.completions import GRACE_MS, complete, overdue, wait_for_outcome
 from zdynamo.errors import DeadlineExceeded
 from zdynamo.system.daemons import Daemon, current_thread, start_daemon
 from zdynamo.system.greenlets import is_gevent_active, new_queue, spawn_greenlet
 
 BLOCKED_AFTER_S = 0.02  # How long one future may delay others before a new worker starts, or callbacks are deferred.
-STUCK_AFTER_S = 2.0  # Closing and exiting stop waiting for deferred callbacks if none starts for this long.
 IDLE = float("inf")
 THREADS_MAX = 256  # Per queue. With this many workers blocked, its other entries wait for a free worker.
 
 
-class CallFuture(Future[Any]):
+class CallFuture(TrackedFuture):
     """The future of a call. It cannot be cancelled.
 
     Waiting stops shortly after the call's deadline, even if no thread completes the future.
@@ -129,6 +127,7 @@ class FutureQueue:
 
     def completion_of(self, future: CallFuture, read: Callable[[Any], Any]) -> Callable[[Any], None]:
         """Return the function to which the I/O thread passes the future's outcome. Call this on the caller's thread."""
+        future.owner = self
         if not is_gevent_active():
             return partial(self.put, future, read)
         outcomes = new_queue()
@@ -137,12 +136,14 @@ class FutureQueue:
         )
 
         def on_outcome(outcome: Any) -> None:
+            future.has_outcome = True
             future.arrived = (read, outcome)
             outcomes.put(outcome)
 
         return on_outcome
 
     def put(self, future: CallFuture, read: Callable[[Any], Any], outcome: Any) -> None:
+        future.has_outcome = True
         if self._closed or is_finalizing() or not (self._workers or self._begin()):
             complete(future, read, outcome)  # No worker is available.
         else:
@@ -168,32 +169,19 @@ class FutureQueue:
                 self._arrived.put(self._locked.popleft())
         return int(BLOCKED_AFTER_S * 1000)
 
-    def wait_for_callbacks(self) -> None:
-        """Wait until the callbacks deferred so far have started, unless they are stuck."""
-        if self._deferred:
-            self._deferred._drain()
-
     def close(self) -> None:
         """Stop the workers after they complete the queued futures."""
         self._closed = True
         self._arrived.put(None)
 
     def join(self, timeout_s: float) -> None:
-        thread = self._workers[-1].thread if self._workers else None
-        if thread is not None and thread is not current_thread():
-            thread.join(timeout_s)
+        """Wait for the active workers to stop, except one that has already been blocked for `timeout_s`."""
+        for worker in self._workers[-1:]:
+            is_stuck = monotonic() - worker.busy_since_s >= timeout_s
+            if worker.thread and worker.thread is not current_thread() and not is_stuck:
+                worker.thread.join(timeout_s)
         if self._deferred and self._deferred._closed:
             self._deferred.join(timeout_s)
-
-    def _drain(self) -> None:
-        if not any(worker.thread and worker.thread.is_alive() for worker in self._workers):  # As after a fork.
-            return
-        for future in list(self._waiting):
-            end_s = monotonic() + STUCK_AFTER_S
-            while future in self._waiting:
-                if monotonic() > end_s:
-                    return
-                sleep(BLOCKED_AFTER_S)
 
     def _begin(self) -> bool:
         """Start a new active worker. Return False if no thread can be started."""
@@ -207,8 +195,6 @@ class FutureQueue:
         for other in hanging:
             other.replaced = True
         self._workers = [*hanging, worker]
-        if self._deferred is None:
-            _callback_queues.add(self)
         return True
 
     def _work(self, worker: Worker) -> None:
@@ -241,13 +227,3 @@ class FutureQueue:
         return self._deferred is not None and (
             waited_s >= BLOCKED_AFTER_S or bool(self._deferred._waiting) or len(self._workers) >= THREADS_MAX
         )
-
-
-_callback_queues: WeakSet[FutureQueue] = WeakSet()
-
-
-@atexit.register
-def _drain_callback_queues() -> None:
-    """Run the deferred callbacks of a program that has waited for its results, and exits without closing its client."""
-    for queue in list(_callback_queues):
-        queue._drain()

@@ -20,6 +20,7 @@ from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import CLOSED, DriverEnded
+from zdynamo.client.io.callbacks import due_callbacks, finish_callbacks
 from zdynamo.client.io.completions import pause
 from zdynamo.client.io.futures import FutureQueue
 from zdynamo.client.io.recovery import RESTART_S, RecoveringDriver, log_io_error
@@ -70,10 +71,21 @@ class IoThread(RecoveringDriver):
     def close(self, *, waits: bool = True) -> None:
         self._closing = True
         self._waker.wake()
-        thread = self._thread
-        if waits and thread is not None and thread is not current_thread():
-            thread.join(JOIN_S)
+        if waits and self._thread is not None and self._can_wait():
+            self._thread.join(JOIN_S)
+            finish_callbacks(self.futures)  # Those of the calls that have just failed.
             self.futures.join(JOIN_S)
+
+    def wait_for_callbacks(self) -> None:
+        """Wait for the callbacks of the calls that have completed so far."""
+        if self._can_wait():
+            finish_callbacks(self.futures)
+
+    def _can_wait(self) -> bool:
+        """Return False if other threads no longer run, or if the caller is the I/O thread or a callback."""
+        if sys.is_finalizing() or self._thread is current_thread():
+            return False
+        return all(callback.thread_id != threading.get_ident() for callback in due_callbacks(self.futures))
 
     def _begin(self) -> bool:
         """Start the thread, or return False at interpreter shutdown. If callers race, only one thread continues."""
@@ -91,6 +103,8 @@ class IoThread(RecoveringDriver):
             ended = DriverEnded(error)
         self._ended, self._ident = ended, ENDED
         self._end(ended)
+        while due_callbacks(self.futures) and (wait_ms := self.futures.check_workers()):
+            pause(wait_ms / 1000)  # A blocked worker must still be replaced.
         self.futures.close()
 
     def _serve(self) -> None:
