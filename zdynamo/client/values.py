@@ -17,8 +17,9 @@ import msgspec
 from msgspec import Struct
 from typing_extensions import TypeVar
 
+from zdynamo.client.api.resolvers import BucketResolver, siblings_found
 from zdynamo.client.engine.outcomes import Outcome, fail
-from zdynamo.errors import Malformed, SiblingsFound
+from zdynamo.errors import Malformed
 from zdynamo.protocol.client import MSGPACK as MSGPACK
 from zdynamo.protocol.client import REDIS_SORTED_SET as REDIS_SORTED_SET
 from zdynamo.protocol.client import TEXT as TEXT
@@ -102,14 +103,6 @@ def no_resolver(siblings: list[Any]) -> NoReturn:
     raise siblings_found(len(siblings), lww_command="create NAME")
 
 
-def siblings_found(count: int, *, lww_command: str) -> SiblingsFound:
-    """Return the error for unmerged siblings. `lww_command` is the `bucket` subcommand with the bucket's name."""
-    return SiblingsFound(
-        f"{count} siblings from concurrent writes: merge .siblings and put the result with context=found.context, "
-        f"pass a resolver, or keep the latest write: zdynamo bucket {lww_command} --conflict lww"
-    )
-
-
 def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
     """Convert the outcome of a get to a Value. Raises: RequestError, Malformed."""
     if type(outcome) is Found and len(outcome.siblings) == 1:
@@ -120,6 +113,8 @@ def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
     if not isinstance(outcome, Found):
         fail(outcome)
     siblings = [decode_value(sibling.content_type, sibling.value) for sibling in outcome.siblings]
+    if isinstance(resolver, BucketResolver):
+        resolver = resolver.fixed()
     return Value(siblings, outcome.context, resolver, ends_ms(outcome.siblings))
 
 

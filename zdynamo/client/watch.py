@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Generic, Self
 
-from zdynamo.client.api.update import BucketResolver
+from zdynamo.client.api.resolvers import BucketResolver
 from zdynamo.client.api.validation import Duration, check_duration
 from zdynamo.client.api.watching import AnyEvent, Scope, Watcher
 from zdynamo.client.api.watching.feeds import NEVER
@@ -117,7 +117,7 @@ class BaseWatch(ABC):
                 pid, self._pid = self._pid, 0
                 self._advance(driver)
                 self._pid = pid
-                event = self._watcher.next_event(self._resolver or BucketResolver(driver, self._scope.bucket))
+                event = self._watcher.next_event(self._resolver or BucketResolver(driver, self._scope.bucket).fixed())
                 if event is not None:
                     event.value_type = self._client._type
                 return event

@@ -12,7 +12,8 @@ from typing import Any, ParamSpec, TypeVar, get_args
 from zdynamo.client.api.batches import K, batch_of
 from zdynamo.client.api.bulk_delete import BulkDelete, Progress
 from zdynamo.client.api.expire import Expire
-from zdynamo.client.api.update import BucketResolver, D, Deletion, StepsTo, Update
+from zdynamo.client.api.resolvers import BucketResolver
+from zdynamo.client.api.update import D, Deletion, StepsTo, Update
 from zdynamo.client.api.validation import (
     UNSENT,
     Duration,

@@ -1,4 +1,4 @@
-"""The read-modify-write loop of `update`, and the resolver that applies a bucket's merge function.
+"""The read-modify-write loop of `update`.
 
 With a resolver, an update overwrites the values that it read, and concurrent writes remain as siblings. The update then
 reads, merges and rewrites the siblings until one value remains, so no acknowledged write is lost.
@@ -12,10 +12,8 @@ In a linearizable bucket, the write is always conditional and exact, and there a
 The caller's function is applied again only if its previous result was definitely not written.
 """
 
-import shlex
 from collections.abc import Callable, Generator
 from enum import Enum
-from functools import reduce
 from typing import Any, Never, Protocol
 
 from msgspec import Struct
@@ -25,11 +23,9 @@ from typing_extensions import TypeVar
 from zdynamo import errors
 from zdynamo.client.api.validation import Duration, make_delete, make_get, make_put
 from zdynamo.client.engine.calls import Call, Submission, T
-from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import Outcome, context_of, raw_outcome
-from zdynamo.client.values import Resolver, Value, encode_value, siblings_found, value_of
-from zdynamo.errors import MergeFunctionError
-from zdynamo.merge.marking import MergeFunction, check_synchronous, load_merge_function
+from zdynamo.client.values import Resolver, Value, encode_value, value_of
+from zdynamo.merge.marking import check_synchronous
 from zdynamo.protocol.client import ClientRequest, Get, Put, Topology
 from zdynamo.protocol.levels import CONDITIONS_LEVEL
 
@@ -238,48 +234,3 @@ def _siblings_message(found: Value) -> str:
         f"the update was written, but concurrent writes left {len(found.siblings)} siblings: get the key, merge its "
         ".siblings and put the result with its context, or pass a resolver"
     )
-
-
-MERGE = "merge:"
-
-
-class BucketResolver(Struct, frozen=True):
-    """A resolver that looks up and imports the bucket's merge function when called."""
-
-    driver: Driver  # Provides the latest known bucket settings.
-    bucket: str
-
-    def __call__(self, siblings: list[Any]) -> Any:
-        """Merge the siblings. Raises: SiblingsFound if the bucket has no merge function; MergeFunctionError."""
-        function = self._function()
-        if function is None:
-            subcommand = "set" if self._conflict else "create"
-            raise siblings_found(len(siblings), lww_command=f"{subcommand} {shlex.quote(self.bucket)}")
-        try:
-            return reduce(function, siblings)
-        except Exception as error:  # The merge function is user code.
-            reason = f"{self._conflict} raised {type(error).__name__}: {error}"
-            raise MergeFunctionError(f"bucket {self.bucket}: {reason}") from error
-
-    def can_merge(self) -> bool:
-        """Return True if the bucket has a merge function. Raises: MergeFunctionError if it is unusable."""
-        return self._function() is not None
-
-    def keeps_siblings(self) -> bool:
-        """Return True if the bucket is known to keep concurrent values."""
-        return self.driver.newest_topology is not None and self._conflict != "lww"
-
-    def _function(self) -> MergeFunction | None:
-        conflict = self._conflict
-        if not conflict.startswith(MERGE):
-            return None
-        try:
-            return load_merge_function(conflict.removeprefix(MERGE))
-        except MergeFunctionError as error:
-            raise MergeFunctionError(f"bucket {self.bucket}: {error}") from error
-
-    @property
-    def _conflict(self) -> str:
-        topology = self.driver.newest_topology
-        rules = topology.buckets if topology else ()
-        return next((rule.conflict for rule in rules if rule.name == self.bucket), "")

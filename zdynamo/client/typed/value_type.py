@@ -1,15 +1,16 @@
 """The type of a handle's values. A value is decoded again before it is sent, to check that it can be read."""
 
+import copyreg
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from typing import Any
 
 import msgspec
 from msgspec import Struct
 
-from zdynamo.client.api.update import BucketResolver
+from zdynamo.client.api.resolvers import FixedResolver
 from zdynamo.client.engine.calls import T
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.typed.fields import (
@@ -30,6 +31,9 @@ from zdynamo.errors import FieldChangedWarning, Malformed
 
 Encoded = tuple[str, bytes]  # The content type and the bytes.
 NOISE = 1e-9  # The rounding error of a result near zero, such as `1 - sum(shares)`.
+
+# Results and events contain their handle's annotation, and msgspec cannot pickle the constraints in it.
+copyreg.pickle(msgspec.Meta, lambda meta: (partial(msgspec.Meta, **dict(meta.__rich_repr__())), ()))
 
 
 class ValueType(Struct, frozen=True, dict=True):
@@ -66,9 +70,9 @@ class ValueType(Struct, frozen=True, dict=True):
         """Convert the outcome of a get to a Value with typed siblings. Raises: RequestError, Malformed."""
         plain = value_of_key(key, outcome, resolver)
         siblings = [self._load(key, sibling) for sibling in plain.siblings]
-        if isinstance(plain.resolver, BucketResolver):  # Untyped clients share a merge function, so it gets plain data.
+        if isinstance(plain.resolver, FixedResolver):  # Untyped clients share a merge function, so it gets plain data.
             plain = value_of_key(key, outcome, resolver)  # Loading may have added defaults to the siblings.
-            return Value(siblings, plain.context, lambda _: self._load(key, plain.value), plain.expires_ms)
+            return Value(siblings, plain.context, TypedResolver(self, key, plain), plain.expires_ms)
         return Value(siblings, plain.context, plain.resolver, plain.expires_ms)
 
     def _encode(self, value: object) -> tuple[Encoded, list[Difference]]:
@@ -135,6 +139,17 @@ class ValueType(Struct, frozen=True, dict=True):
         name = self.annotation.__name__ if isinstance(self.annotation, type) else self.annotation
         reason = str(error) if str(error).isprintable() else repr(str(error))  # It can quote stored text.
         return f"key {key!r}: {subject} does not fit {name}: {reason}"
+
+
+class TypedResolver(Struct, frozen=True):
+    """A resolver that merges the siblings as plain data, and converts the result to the type of a handle."""
+
+    value_type: ValueType
+    key: str | bytes
+    plain: Value
+
+    def __call__(self, _: list[Any]) -> Any:
+        return self.value_type._load(self.key, self.plain.value)
 
 
 @lru_cache

@@ -113,7 +113,8 @@ class Watcher:
                 raise self._error
             return None
         event = self._events.popleft()
-        event.resolver = resolver
+        if isinstance(event.response, Found) and len(event.response.siblings) > 1:
+            event.resolver = resolver
         if event.key is not None:
             _store(self.known, event.key, event.version)
         return event
@@ -344,7 +345,7 @@ def _error_of(outcome: Outcome) -> Exception:
     try:
         fail(outcome)
     except Exception as error:
-        return error
+        return error.with_traceback(None)  # Its frames would refer to the watch.
 
 
 def _version_of(digest: int) -> str:

@@ -1,0 +1,71 @@
+"""The resolvers that apply a bucket's merge function to siblings."""
+
+import shlex
+from functools import reduce
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.client.engine.driver import Driver
+from zdynamo.errors import MergeFunctionError, SiblingsFound
+from zdynamo.merge.marking import MergeFunction, load_merge_function
+
+MERGE = "merge:"
+
+
+class FixedResolver(Struct, frozen=True):
+    """A resolver for one `conflict` setting. It is plain data, and imports the merge function when called."""
+
+    bucket: str
+    conflict: str  # Empty if the bucket has no settings.
+
+    def __call__(self, siblings: list[Any]) -> Any:
+        """Merge the siblings. Raises: SiblingsFound if the bucket has no merge function; MergeFunctionError."""
+        function = self.load_function()
+        if function is None:
+            subcommand = "set" if self.conflict else "create"
+            raise siblings_found(len(siblings), lww_command=f"{subcommand} {shlex.quote(self.bucket)}")
+        try:
+            return reduce(function, siblings)
+        except Exception as error:  # The merge function is user code.
+            reason = f"{self.conflict} raised {type(error).__name__}: {error}"
+            raise MergeFunctionError(f"bucket {self.bucket}: {reason}") from error
+
+    def load_function(self) -> MergeFunction | None:
+        if not self.conflict.startswith(MERGE):
+            return None
+        try:
+            return load_merge_function(self.conflict.removeprefix(MERGE))
+        except MergeFunctionError as error:
+            raise MergeFunctionError(f"bucket {self.bucket}: {error}") from error
+
+
+class BucketResolver(Struct, frozen=True):
+    """A resolver that follows a bucket's latest known settings. Results keep its `fixed` form, which has no driver."""
+
+    driver: Driver
+    bucket: str
+
+    def __call__(self, siblings: list[Any]) -> Any:
+        return self.fixed()(siblings)
+
+    def fixed(self) -> FixedResolver:
+        topology = self.driver.newest_topology
+        buckets = topology.buckets if topology else ()
+        return FixedResolver(self.bucket, next((each.conflict for each in buckets if each.name == self.bucket), ""))
+
+    def can_merge(self) -> bool:
+        """Return True if the bucket has a merge function. Raises: MergeFunctionError if it is unusable."""
+        return self.fixed().load_function() is not None
+
+    def keeps_siblings(self) -> bool:
+        """Return True if the bucket is known to keep concurrent values."""
+        return self.driver.newest_topology is not None and self.fixed().conflict != "lww"
+
+
+def siblings_found(count: int, *, lww_command: str) -> SiblingsFound:
+    """Return the error for unmerged siblings. `lww_command` is the `bucket` subcommand with the bucket's name."""
+    return SiblingsFound(
+        f"{count} siblings from concurrent writes: merge .siblings and put the result with context=found.context, "
+        f"pass a resolver, or keep the latest write: zdynamo bucket {lww_command} --conflict lww"
+    )
