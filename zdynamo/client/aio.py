@@ -134,13 +134,13 @@ class AsyncClient(BaseClient[V, N]):
         /,
         *,
         prefix: str | bytes | UnsetType = UNSET,
-        bucket: str | UnsetType = UNSET,
+        bucket: str | UnsetType | None = UNSET,
         after: str | None = None,
         r: int | None = None,
         deadline_ms: Duration | None = None,
     ) -> "AsyncKeys":
         """Iterate over keys with `async for`. See `Client.keys` for the arguments and errors."""
-        if bucket is UNSET and self._bucket != DEFAULT_BUCKET:
+        if bucket is None or (bucket is UNSET and self._bucket != DEFAULT_BUCKET):
             bucket = self._bucket
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return AsyncKeys(self, listing)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, Never, Self, TypeVar
 import zmq
 
 from zdynamo.client.api.lock_turns import Turns
-from zdynamo.client.api.validation import Duration, check_bucket, check_deadline, check_hedge
+from zdynamo.client.api.validation import Duration, check_bucket, check_deadline, check_hedge, check_text
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
@@ -88,9 +88,9 @@ class BaseClient(Generic[V, N]):
         if not self._addresses:
             raise ValueError('pass the public address of a node, such as "127.0.0.1:7400", or set ZDYNAMO_NODES')
         self._deadline_ms = check_deadline(deadline_ms)
-        self._cluster = cluster
+        self._cluster = check_text("cluster ID", cluster, bytes_min=0)
         self._hedge_after_ms = check_hedge(hedge_after_ms)
-        self._token = token
+        self._token = None if token is None else check_text("token", token, bytes_min=0)
         _ = self._credentials  # Validates the token.
         self._context = context
         self._tracing = tracing
@@ -224,7 +224,7 @@ def _flatten(addresses: Sequence[str | Sequence[str]]) -> list[str]:
     for address in (item for each in addresses for item in (each if isinstance(each, list | tuple) else [each])):
         if not isinstance(address, str):
             raise TypeError(f'an address must be a str such as "127.0.0.1:7400", not {type(address).__name__}')
-        texts.append(address)
+        texts.append(check_text("address", address, bytes_min=0))
     return texts
 
 

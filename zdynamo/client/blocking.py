@@ -159,7 +159,7 @@ class Client(BaseClient[V, N]):
         /,
         *,
         prefix: str | bytes | UnsetType = UNSET,
-        bucket: str | UnsetType = UNSET,
+        bucket: str | UnsetType | None = UNSET,
         after: str | None = None,
         r: int | None = None,
         deadline_ms: Duration | None = None,
@@ -184,7 +184,7 @@ class Client(BaseClient[V, N]):
         Example:
             users = list(client.keys(prefix="user:"))
         """
-        if bucket is UNSET and self._bucket != DEFAULT_BUCKET:
+        if bucket is None or (bucket is UNSET and self._bucket != DEFAULT_BUCKET):
             bucket = self._bucket
         listing = keys_argument.open_listing(self, first, prefix, bucket, after, r, self._within_ms(deadline_ms))
         return Keys(self, listing)

@@ -33,6 +33,7 @@ BIGGER = "an int exceeds 64 bits"
 NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.
 BYTES_LIKE = (bytes, bytearray, memoryview)
 NESTING = {list, dict}
+_combine = datetime.combine  # Bound early, because freezegun replaces the name `datetime` with its subclass.
 
 # The errors that unpackb raises for invalid data. Catching Exception would hide errors from signal handlers.
 UNREADABLE = (ValueError, TypeError, ArithmeticError, RecursionError, msgpack.UnpackException)
@@ -138,8 +139,8 @@ def encode_value(value: object) -> tuple[str, bytes]:
         return OCTETS, bytes(value)
     try:
         if isinstance(value, str):
-            return TEXT, value.encode()
-        packed = msgpack.packb(value, use_bin_type=True, datetime=True, default=_refuse)
+            return TEXT, bytes(value.encode())
+        packed = msgpack.packb(value, use_bin_type=True, datetime=True, default=_convert_or_refuse)
         unpacked = _unpack(packed)  # packb accepts some values that unpackb rejects, such as tuple keys.
         if len(packed) > NESTED_MAX:  # Each nesting level uses at least one byte.
             check_nesting(unpacked)
@@ -195,9 +196,16 @@ def _unpack_sorted_set(packed: bytes) -> dict[bytes, float]:
     return scores
 
 
-def _refuse(part: object) -> object:
+def plain_datetime(moment: datetime) -> datetime:
+    """Convert a subclass, such as those of pendulum and pandas, which neither msgpack nor msgspec encodes."""
+    return _combine(moment.date(), moment.timetz())
+
+
+def _convert_or_refuse(part: object) -> object:
     if isinstance(part, datetime):
-        raise TypeError("a datetime needs a timezone")
+        if part.utcoffset() is None:
+            raise TypeError("a datetime needs a timezone")
+        return plain_datetime(part)
     if isinstance(part, int):
         raise TypeError(BIGGER)
     raise TypeError(

@@ -55,7 +55,7 @@ class _AmbiguousListing(Listing):
 
     def __init__(self, name: str, r: int | None, deadline_ms: int, checked: set[str]) -> None:
         super().__init__(DEFAULT_BUCKET, name, None, r, deadline_ms)
-        self._name = name
+        self._name = self._prefix.decode()
         self._checked = checked
         self._needs_check = 0 < len(self._prefix) <= BUCKET_BYTES_MAX
         self._steps: list[range] = []  # The partitions that remain to be checked.

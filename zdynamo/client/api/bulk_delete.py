@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.update import StepsTo
-from zdynamo.client.api.validation import UNSENT
+from zdynamo.client.api.validation import UNSENT, check_bucket
 from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import DeadlinePassed, IoFailed, Outcome, answer_of, changed_by, raw_outcome
 from zdynamo.errors import RequestError
@@ -64,7 +64,7 @@ class BulkDelete:
         read = partial(answer_of, expected=Topology)
         topology = yield Call(DescribeCluster(UNSENT, ""), read=read, deadline_ms=self._deadline_ms)
         yield from self.begin(topology)
-        return (yield from self.delete_prefix(bucket, prefix, progress))
+        return (yield from self.delete_prefix(check_bucket(bucket), prefix, progress))
 
     def begin(self, topology: Topology) -> StepsTo[None]:
         """Fix the cutoff at the present time. The topology must have just been fetched."""

@@ -10,6 +10,7 @@ from zdynamo.client.api.validation import (
     UNSENT,
     Duration,
     check_bucket,
+    check_field,
     check_key,
     copies_or_default,
     ttl_or_default,
@@ -165,7 +166,7 @@ def make_counter_add(
     pw: int | None = None,
 ) -> Modify:
     amount = check_range("amount", amount, -INTEGER_MAX - 1, INTEGER_MAX)
-    return _modify(key, bucket, "counter", b"", amount, b"" if id is None else check_key(id, name="id"), ttl_ms, w, pw)
+    return _modify(key, bucket, "counter", b"", amount, b"" if id is None else check_field("id", id), ttl_ms, w, pw)
 
 
 def make_set_update(

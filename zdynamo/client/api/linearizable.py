@@ -220,7 +220,7 @@ def make_compare_and_set(
     if expires_ms is not None:
         if ttl_ms is not None:
             raise ValueError("ttl_ms and expires_ms are mutually exclusive: pass only one")
-        check_range("expires_ms", expires_ms, 0, EXPIRES_MS_MAX)
+        expires_ms = check_range("expires_ms", expires_ms, 0, EXPIRES_MS_MAX)
     lifetime_ms = 0 if expires_ms == 0 else ttl_or_default(ttl_ms)
     if keep_ttl:
         lifetime_ms = kept_ttl(ttl_ms if expires_ms is None else expires_ms)
@@ -284,10 +284,10 @@ def mutated_by(request: Mutate, outcome: Outcome) -> Mutated:
 
 
 def check_range(name: str, number: int, lowest: int, highest: int) -> int:
-    check_int(name, number)
+    number = check_int(name, number)
     if not lowest <= number <= highest:
         raise Refused(f"{name} is {number}: use {lowest} to {highest}")
-    return int(number)
+    return number
 
 
 def _check_version(version: int | None) -> int:

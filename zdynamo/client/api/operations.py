@@ -18,6 +18,7 @@ from zdynamo.client.api.validation import (
     UNSENT,
     Duration,
     check_key,
+    check_text,
     check_ttl,
     contexts_by_key,
     make_delete,
@@ -584,6 +585,7 @@ def node_status(self: BaseClient, address: str, *, deadline_ms: Duration | None 
     Example:
         print(client.node_status("127.0.0.1:7400"))
     """
+    address = check_text("address", address, bytes_min=0)
     check_address(address)
     read = partial(answer_of, expected=NodeDescription)
     return Call(DescribeNode(UNSENT, ""), only_at=address, read=read, deadline_ms=self._within_ms(deadline_ms))

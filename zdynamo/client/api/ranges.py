@@ -128,7 +128,7 @@ def make_range(
     prefix = check_key(prefix, name="prefix", bytes_min=0)
     if GROUP_END not in prefix:
         raise Refused(NO_GROUP)
-    check_range("limit", limit, lowest=1, highest=PAGE_KEYS)
+    limit = check_range("limit", limit, lowest=1, highest=PAGE_KEYS)
     start = _check_bound("start", start, prefix)
     end = _check_bound("end", end, prefix)
     if end and start > end:

@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec import Struct
 
+from zdynamo.client.api.validation import check_bucket
 from zdynamo.client.engine.driver import Driver
 from zdynamo.errors import MergeFunctionError, SiblingsFound
 from zdynamo.merge.marking import MergeFunction, load_merge_function
@@ -52,7 +53,8 @@ class BucketResolver(Struct, frozen=True):
     def fixed(self) -> FixedResolver:
         topology = self.driver.newest_topology
         buckets = topology.buckets if topology else ()
-        return FixedResolver(self.bucket, next((each.conflict for each in buckets if each.name == self.bucket), ""))
+        name = check_bucket(self.bucket)
+        return FixedResolver(name, next((each.conflict for each in buckets if each.name == name), ""))
 
     def can_merge(self) -> bool:
         """Return True if the bucket has a merge function. Raises: MergeFunctionError if it is unusable."""

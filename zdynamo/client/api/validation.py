@@ -2,9 +2,13 @@
 
 The functions raise TypeError for a wrong type, and `Refused` for a value that the cluster would reject. Key and value
 size limits depend on the cluster, so `engine.flow.limits` checks them.
+
+Each check returns a value of exactly the built-in type, which the caller must use. A subclass could not be encoded, and
+its methods would run on the I/O thread.
 """
 
 import math
+import operator
 from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any, Literal
@@ -15,6 +19,7 @@ from zdynamo.protocol.client import CONTEXT_BYTES_MAX, KEEP_TTL, TTL_MS_MAX, Del
 
 COPIES_MAX = 255  # Far above any real replication factor, which only the cluster knows.
 DEADLINE_MS_MAX = 2**31  # For a whole call. `engine.calls` limits the deadline sent to a node.
+FIELD_BYTES_MAX = 2**16  # Above the nodes' limits for IDs and settings. A huge field would close a shared connection.
 DEFAULT = 0  # Use the default quorum of the bucket or cluster.
 BY_BUCKET = -1  # Use the bucket's TTL.
 UNSENT = bytes(16)  # Placeholder. The core sets the request ID, cluster ID and deadline.
@@ -106,16 +111,32 @@ def check_key(key: str | bytes, *, name: str = "key", bytes_min: int = 1) -> byt
             key = key.encode()
         except UnicodeEncodeError:
             raise Refused(f"the {name} cannot be encoded as UTF-8: it has lone surrogates") from None
-    if not isinstance(key, bytes):
-        raise TypeError(f"the {name} must be str or bytes, not {type(key).__name__}")
+    if type(key) is not bytes:
+        if not isinstance(key, bytes):
+            raise TypeError(f"the {name} must be str or bytes, not {type(key).__name__}")
+        key = bytes.__bytes__(key)
     if len(key) < bytes_min:
         raise Refused(f"the {name} has {len(key)} bytes: use {bytes_min} or more")
     return key
 
 
+def check_field(name: str, field: str | bytes, *, bytes_min: int = 1) -> bytes:
+    """Validate a field whose size `engine.flow.limits` does not check, and return it as bytes."""
+    encoded = check_key(field, name=name, bytes_min=bytes_min)
+    if len(encoded) > FIELD_BYTES_MAX:
+        raise Refused(f"the {name} has {len(encoded)} bytes: use a much shorter one")
+    return encoded
+
+
+def check_text(name: str, text: str, *, bytes_min: int = 1) -> str:
+    if not isinstance(text, str):
+        raise TypeError(f"the {name} must be a str, not {type(text).__name__}")
+    return check_field(name, text, bytes_min=bytes_min).decode()
+
+
 def check_bucket(bucket: str) -> str:
-    if not isinstance(bucket, str):
-        raise TypeError(f"the bucket name must be a str, not {type(bucket).__name__}")
+    if type(bucket) is not str:
+        bucket = check_text("bucket name", bucket)
     bucket_bytes = len(bucket if bucket.isascii() else check_key(bucket, name="bucket name"))
     if not 0 < bucket_bytes <= BUCKET_BYTES_MAX:
         raise Refused(f"the bucket name has {bucket_bytes} bytes: use 1 to {BUCKET_BYTES_MAX}")
@@ -129,11 +150,13 @@ def check_context(context: bytes) -> bytes:
         raise Refused("the context is empty: pass one that a get or put returned, or omit it to overwrite the value")
     if len(context) > CONTEXT_BYTES_MAX:
         raise Refused(f"the context is too long ({len(context)} bytes): pass one that a get or put returned")
-    return context
+    return bytes.__bytes__(context)
 
 
 def contexts_by_key(keys: Iterable[str | bytes], contexts: Mapping[Any, bytes] | None) -> dict[bytes, bytes]:
     """Index the contexts by encoded key. Raises: ValueError for a duplicate key or a context for an unknown key."""
+    if contexts and not isinstance(contexts, Mapping):
+        raise TypeError(f"contexts must be a dict of keys and contexts, not {type(contexts).__name__}")
     put, named = _by_bytes(keys, "the dict"), _by_bytes(contexts or (), "contexts")
     for key, given in named.items():
         if key not in put:
@@ -156,7 +179,7 @@ def copies_or_default(name: str, copies: int | None) -> int:
 
 
 def check_copies(name: str, copies: int) -> int:
-    check_int(name, copies)
+    copies = check_int(name, copies)
     if not 0 <= copies <= COPIES_MAX:
         raise Refused(f"{name} is {copies}: use 1 to the replication factor, or 0 for the default")
     return copies
@@ -203,9 +226,10 @@ def check_duration(name: str, duration: Duration) -> int:
         raise TypeError(f"{name} must be an int, float or timedelta, not {type(duration).__name__}")
     if isinstance(duration, float) and not math.isfinite(duration):
         raise Refused(f"{name} is {duration}: use a finite number")
-    return math.ceil(duration) if duration > 0 else math.floor(duration)
+    return operator.index(math.ceil(duration) if duration > 0 else math.floor(duration))
 
 
-def check_int(name: str, number: int) -> None:
+def check_int(name: str, number: int) -> int:
     if not isinstance(number, int) or isinstance(number, bool):
         raise TypeError(f"{name} must be an int, not {type(number).__name__}")
+    return operator.index(number)

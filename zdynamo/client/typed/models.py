@@ -4,13 +4,30 @@ pydantic itself is never imported.
 """
 
 import json
+from collections.abc import Callable
 from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 import msgspec
 
+from zdynamo.client.values import plain_datetime
+
 BINARY = (bytes, bytearray)  # MessagePack stores these without Base64.
+TO_BASE_TYPE: dict[type, Callable[[Any], Any]] = {
+    str: str.__str__,
+    bytes: bytes.__bytes__,
+    bytearray: bytearray,
+    int: int.__int__,
+    float: float.__float__,
+    Decimal: Decimal,
+    datetime: plain_datetime,  # Before `date`, which is its base class.
+    date: lambda day: date.fromordinal(day.toordinal()),
+    time: lambda moment: datetime.combine(date.min, moment).timetz(),
+    timedelta: timedelta.__pos__,
+}
 VALIDATOR_ERRORS = (TypeError, ValueError, ArithmeticError, AssertionError, AttributeError, LookupError)
 UNFIT = (msgspec.ValidationError, RecursionError, *VALIDATOR_ERRORS)
 
@@ -20,7 +37,15 @@ DUMP_OPTIONS = {"mode": "json", "by_alias": False, "round_trip": True, "warnings
 
 
 def to_plain(value: Any) -> Any:
-    return msgspec.to_builtins(value, builtin_types=BINARY, enc_hook=dump_model)
+    return msgspec.to_builtins(value, builtin_types=BINARY, enc_hook=_dump_other)
+
+
+def _dump_other(value: Any) -> Any:
+    """Convert a model, or a subclass of a scalar type. msgspec itself accepts subclasses of collections."""
+    for base, convert in TO_BASE_TYPE.items():
+        if isinstance(value, base) and not is_model(type(value)):
+            return convert(value)
+    return dump_model(value)
 
 
 def from_plain(plain: Any, annotation: Any) -> Any:

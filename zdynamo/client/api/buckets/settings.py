@@ -1,6 +1,6 @@
 """The operations that create, change and list buckets. As in `operations.py`, the docstrings describe the methods."""
 
-from typing import Literal, get_args
+from typing import Literal, cast, get_args
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -8,7 +8,7 @@ from msgspec.structs import asdict, replace
 from zdynamo import errors
 from zdynamo.client.api.buckets.drop import has_keys
 from zdynamo.client.api.update import Steps, StepsTo
-from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_key, check_ttl
+from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_text, check_ttl
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.driver import Driver
@@ -94,6 +94,7 @@ def create_bucket(
     """
     if consistency not in get_args(Consistency):
         raise errors.Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
+    consistency = cast("Consistency", check_text("consistency", consistency))
     if not isinstance(grouped, bool):
         raise TypeError(f"grouped must be True or False, not {type(grouped).__name__}")
     settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
@@ -250,11 +251,10 @@ def _describe(bucket: ClusterBucket, *, created: bool = False) -> BucketInfo:
 def _check_settings(
     r: int | None, w: int | None, pr: int | None, pw: int | None, expiry_ms: Duration | None, conflict: str | None
 ) -> tuple[int | None, int | None, int | None, int | None, int | None, str | None]:
-    for name, copies in (("r", r), ("w", w), ("pr", pr), ("pw", pw)):
-        if copies is not None:
-            check_copies(name, copies)
+    quorums = {"r": r, "w": w, "pr": pr, "pw": pw}
+    r, w, pr, pw = (None if copies is None else check_copies(name, copies) for name, copies in quorums.items())
     if conflict is not None:
         if not isinstance(conflict, str):
             raise TypeError(f'conflict must be a str such as "lww", not {type(conflict).__name__}')
-        check_key(conflict, name="conflict mode")
+        conflict = check_text("conflict mode", conflict)
     return r, w, pr, pw, None if expiry_ms is None else check_ttl(expiry_ms, name="expiry_ms"), conflict

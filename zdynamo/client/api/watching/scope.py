@@ -76,7 +76,7 @@ def scope_of(
         watched = check_key(prefix, name="prefix", bytes_min=0)
     else:
         raise ValueError('pass exactly one of key and prefix; prefix="" watches the whole bucket')
-    check_int("keys_max", keys_max)
+    keys_max = check_int("keys_max", keys_max)
     if keys_max < 1:
         raise Refused(f"keys_max is {keys_max}: use 1 or more")
     copies = copies_or_default("r", r)
