@@ -3,6 +3,8 @@
 pytest loads this module wherever zdynamo is installed, so other zdynamo modules are imported only inside fixtures.
 """
 
+from __future__ import annotations  # An application's pytest may be too old to export the annotated classes.
+
 from argparse import ArgumentTypeError
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack
@@ -19,8 +21,7 @@ SHAPE = "zdynamo(nodes=3, n=3, r=2, w=2, buckets={}, limits={}): configure the c
 SEEDS = "zdynamo_seeds(count): run the test with the seeds 0 to count - 1, each in a separate simulation."
 SEED = "zdynamo_seed"  # The name of the seed fixture.
 DEFAULT_SEED = 0
-
-simulations = pytest.StashKey[list["SimulatedCluster"]]()  # A test's simulations, for its failure report.
+SIMULATIONS = "_zdynamo_simulations"  # The attribute of a test that lists its simulations, for its failure report.
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -45,22 +46,19 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
         metafunc.parametrize(SEED, seeds, ids=[f"seed{seed}" for seed in seeds], indirect=True)
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(
-    item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+@pytest.hookimpl(hookwrapper=True)  # `wrapper` needs pluggy 1.2.
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the seed, a command to reproduce the run, and the event trace to a failure report."""
-    report = yield
+    report = (yield).get_result()
     if report.failed and report.when != "teardown":
-        for simulation in item.stash.get(simulations, []):
+        for simulation in getattr(item, SIMULATIONS, []):
             command = f"pytest '{item.nodeid}' --zdynamo-seed {simulation.seed}"
             lines = [f"seed {simulation.seed}, to repeat it: {command}", *simulation.story()]
             report.sections.append(("zdynamo simulation", "\n".join(lines)))
-    return report
 
 
 @pytest.fixture(scope="session")
-def zdynamo_cluster_factory() -> "Iterator[Callable[..., InProcessCluster]]":
+def zdynamo_cluster_factory() -> Iterator[Callable[..., InProcessCluster]]:
     """Provide a cluster factory that accepts the same arguments as the `zdynamo` marker.
 
     Example:
@@ -86,8 +84,8 @@ def zdynamo_cluster_factory() -> "Iterator[Callable[..., InProcessCluster]]":
 
 @pytest.fixture
 def zdynamo_cluster(
-    request: pytest.FixtureRequest, zdynamo_cluster_factory: "Callable[..., InProcessCluster]"
-) -> "Iterator[InProcessCluster]":
+    request: pytest.FixtureRequest, zdynamo_cluster_factory: Callable[..., InProcessCluster]
+) -> Iterator[InProcessCluster]:
     """Provide a ready in-process cluster for one test. It has three nodes unless `@pytest.mark.zdynamo` is used."""
     with zdynamo_cluster_factory(**_marked(request.node)) as cluster:
         yield cluster
@@ -104,11 +102,11 @@ def zdynamo_seed(request: pytest.FixtureRequest) -> int:
 @pytest.fixture
 def zdynamo_simulation_factory(
     request: pytest.FixtureRequest, zdynamo_seed: int
-) -> "Iterator[Callable[..., SimulatedCluster]]":
+) -> Iterator[Callable[..., SimulatedCluster]]:
     """Provide a factory for simulations with this test's seed. It accepts the `zdynamo` marker's arguments."""
     from zdynamo.testkit.simulated import SimulatedCluster
 
-    created = request.node.stash.setdefault(simulations, [])
+    created = vars(request.node).setdefault(SIMULATIONS, [])
 
     def factory(**shape: Any) -> SimulatedCluster:
         simulation = SimulatedCluster(zdynamo_seed, _shape(shape))
@@ -122,8 +120,8 @@ def zdynamo_simulation_factory(
 
 @pytest.fixture
 def zdynamo_simulation(
-    request: pytest.FixtureRequest, zdynamo_simulation_factory: "Callable[..., SimulatedCluster]"
-) -> "SimulatedCluster":
+    request: pytest.FixtureRequest, zdynamo_simulation_factory: Callable[..., SimulatedCluster]
+) -> SimulatedCluster:
     """Provide a ready simulated cluster. It has three nodes unless `@pytest.mark.zdynamo` is used."""
     simulation: SimulatedCluster = zdynamo_simulation_factory(**_marked(request.node))
     return simulation
@@ -139,7 +137,7 @@ def _marked(item: pytest.Item) -> dict[str, Any]:
     return settings
 
 
-def _shape(settings: dict[str, Any]) -> "Shape":
+def _shape(settings: dict[str, Any]) -> Shape:
     from zdynamo.errors import ConfigError
     from zdynamo.testkit.shape import Shape
 
