@@ -15,6 +15,11 @@ NEGATIVE_NUMBER = re.compile(r"-\d+(\.\d+)?")
 KEY_OR_TOKEN = re.compile(r"(zdynamo-key-(?=[0-9a-f]{8})|zdynamo-token-(?=[\w-]{12}))[\w-]+")
 URL_WITH_PASSWORD = re.compile(r"(rediss?:/+(?=.+@)|\b\w+://(?=[^/]*:.*@)).", re.IGNORECASE | re.DOTALL)
 PASSWORD_PARAMETER = re.compile(r"([?&](password|token)=)\S+", re.IGNORECASE)
+NUMBER_ERRORS = {  # By the type of pydantic's error.
+    "int_parsing": "{!r} is not an integer",
+    "greater_than_equal": "{} is not in the range x>={ge}",
+    "less_than_equal": "{} is not in the range x<={le}",
+}
 NO_NODE_RUNNING = "check that a node is running"  # Ends the client's error if no other cause is known.
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
@@ -79,11 +84,21 @@ def _remedy_for_number(arguments: list[str], place: int, *, subtracts: bool) -> 
     return f"to pass it as a key or value, run {shlex.join(command)}"
 
 
+def _message_with_value(error: Any) -> str:
+    """Return the message of a usage error. From 0.29 on, typer quotes pydantic, which omits the invalid number."""
+    message: str = error.format_message()
+    for violation in getattr(error.__cause__, "errors", list)():
+        if wording := NUMBER_ERRORS.get(violation["type"]):
+            message = message.replace(violation["msg"], wording.format(violation["input"], **violation.get("ctx", {})))
+    return message
+
+
 def _format_usage_error(error: Exception, arguments: list[str]) -> str:
     """Reformat a typer usage error with unquoted options, a lower-case first letter and a remedy."""
-    message = one_line(error.format_message()).rstrip(".")  # type: ignore[attr-defined]
+    message = one_line(_message_with_value(error)).rstrip(".")
     message = re.sub(r"'(-[\w-]+)'", r"\1", message)
-    message = re.sub(r"is not a valid int( range)?$", "is not an integer", message)
+    message = re.sub(r"^No such option -", "No such option: -", message)
+    message = re.sub(r"is not a valid int(eger)?( range)?$", "is not an integer", message)
     message = re.sub(r"('[+-]?\d+([, ]\d{3})+' is not an integer)$", r"\1: omit the separators", message)
     context = getattr(error, "ctx", None)
     see = f": see {context.command_path} --help" if message and context else ""
