@@ -197,7 +197,11 @@ def test_a_default_secret_an_extra_field_or_a_serializer_must_not_lose_informati
         (Annotated[list[str], BeforeValidator(str.split)], "a b", ["a", "b"]),
         (pydantic.Json[list[int]], "[1]", [1]),
         (pydantic.Base64Bytes, b"YWI=", b"ab"),
-        (Annotated[str, Field(max_length=2), AfterValidator("hash of {}".format)] | None, "pw", "hash of pw"),
+        (
+            Annotated[str, Field(max_length=2), AfterValidator(lambda raw: f"hash of {raw}")] | None,
+            "pw",
+            "hash of pw",
+        ),
         (Annotated[str, BeforeValidator(lambda text: bytes.fromhex(text).decode())], "7a", "z"),
         (Annotated[int, BeforeValidator(lambda word: {"one": 1}[word])], "one", 1),
         (Annotated[str, pydantic.StringConstraints(pattern="[A-Z]", to_lower=True)], "A", "a"),
