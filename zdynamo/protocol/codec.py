@@ -4,11 +4,12 @@ A client frame is an array of requests or answers; a peer frame is a `Frame`; a 
 A message with a tag or enum value of a later release is skipped, and the rest of its frame is decoded.
 """
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import reduce
 from operator import or_
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, TypeVar, get_args
 
 import msgspec
 
@@ -26,6 +27,7 @@ FRAME_BYTES_MAX = 2**20  # Further messages go in the next frame. A single messa
 REQUESTS_MAX = 4096  # Per client frame. Large enough for batching, but small enough not to delay pings.
 MESSAGES_MAX = 65_536  # A larger frame with unknown messages is malformed, because each message is decoded separately.
 UNKNOWN_ERRORS = ("Invalid value", "Invalid enum value")  # How msgspec reports an unknown tag or enum value.
+FIELD_INDEX = re.compile(r"at `\$\[([1-9]\d*)]")  # How msgspec locates an error in a message. Index 0 is the tag.
 
 RawMessages = Annotated[list[msgspec.Raw], msgspec.Meta(max_length=MESSAGES_MAX)]
 
@@ -87,6 +89,9 @@ def decode_requests(frame: Octets, unknown: list[bytes] | None = None) -> list[C
         return _decode(_requests, frame)
     except UnknownMessage:
         return _decode_each(_request, _decode(_raw_messages, frame), unknown)
+    except Malformed:
+        _decode_each(_request, _decode(_raw_messages, frame)[:REQUESTS_MAX], None)  # Its error names the field.
+        raise
 
 
 def refuse_unknown(requests: list[bytes]) -> list[ClientAnswer]:
@@ -144,4 +149,16 @@ def _decode_each(decoder: msgspec.msgpack.Decoder[T], messages: RawMessages, unk
         except UnknownMessage:
             if unknown is not None:
                 unknown.append(bytes(message))
+        except Malformed as error:
+            raise Malformed(_with_field_name(str(error), message, get_args(decoder.type))) from None
     return decoded
+
+
+def _with_field_name(reason: str, message: msgspec.Raw, kinds: tuple[Any, ...]) -> str:
+    """Prefix a decoding error with the field that it locates, such as `Get.key`."""
+    index = FIELD_INDEX.search(reason)
+    if index is None:
+        return reason
+    tag = msgspec.msgpack.decode(_decode(_raw_messages, message)[0])
+    kind = next(kind for kind in kinds if kind.__struct_config__.tag == tag)
+    return f"{kind.__name__}.{kind.__struct_fields__[int(index[1]) - 1]}: {reason}"

@@ -259,9 +259,8 @@ class Processor:
                     if frame is None:
                         continue
                 requests = codec.decode_requests(frame, unknown)
-            except Malformed:
-                self._node.counters["requests.malformed"] += 1
-                self._log.throttled("warning", "request.malformed", {"sender": client.hex(), "bytes": len(parts[-1])})
+            except Malformed as error:
+                self._count_malformed(client, len(parts[-1]), error)
                 continue
             if unknown:
                 self._refuse_unknown(client, unknown)
@@ -285,6 +284,11 @@ class Processor:
                 self._tracer.on_requests(client, requests, now_ms)
             if count >= REQUESTS_MAX or total_bytes >= BATCH_BYTES_MAX:
                 return
+
+    def _count_malformed(self, client: bytes, frame_bytes: int, error: Malformed) -> None:
+        self._node.counters["requests.malformed"] += 1
+        fields = {"sender": client.hex(), "bytes": frame_bytes, "reason": str(error)}
+        self._log.throttled("warning", "request.malformed", fields)
 
     def _refuse_unknown(self, client: bytes, unknown: list[bytes]) -> None:
         self._count_unknown("requests.unknown", client.hex(), unknown)
