@@ -4,7 +4,7 @@ import pytest
 from support.secured import token
 
 from zdynamo import AsyncClient, Client
-from zdynamo.errors import ConfigError
+from zdynamo.errors import ConfigError, Refused
 from zdynamo.web.bucket import Bucket
 
 
@@ -33,7 +33,13 @@ def test_only_a_request_needs_the_addresses(monkeypatch):
 
 
 def test_a_wrong_option_is_refused():
-    with pytest.raises(ConfigError, match="unknown zdynamo option 'buckt': use bucket, "):
+    with pytest.raises(ConfigError, match="unknown zdynamo option 'buckt': remove it, or use bucket, "):
         bucket(buckt="sessions")
     with pytest.raises(ConfigError, match=r"pass a zdynamo\.Client"):
         bucket(client=AsyncClient("127.0.0.1:1"))
+    with pytest.raises(ConfigError, match="are a str: use a dict"):
+        Bucket(Client, "web-cache", default_name="web-cache")
+    with pytest.raises(Refused, match="deadline"):
+        bucket(deadline_ms=0)
+    with pytest.raises(TypeError, match="an address must be a str"):
+        _ = bucket(nodes=7400).client

@@ -116,6 +116,18 @@ def test_a_login_moves_the_session_to_a_new_id(site):
     assert site.read(old) == ({"cart": ["milk"]} if isinstance(site, StarletteSite) else {})  # As in its own stores.
 
 
+def test_a_login_that_first_clears_the_session_gets_a_new_id(site):
+    def log_in(session):
+        session.clear()
+        site.regenerate_id(session)
+        session["user"] = 7
+
+    old = site.write(cart=["milk"]).cookie
+
+    assert site.read(site.page(old, log_in).cookie) == {"user": 7}
+    assert "user" not in site.read(old)
+
+
 def test_an_invalid_cookie_is_an_absent_session_whose_id_is_never_used(site):
     logged_out = site.write(user=7).cookie
     site.log_out(logged_out)

@@ -7,14 +7,14 @@ unsuitable bucket is therefore detected without an extra request, and nothing is
 import math
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from zdynamo.client.api.buckets.drop import has_keys
 from zdynamo.client.api.buckets.settings import buckets
 from zdynamo.client.api.update import StepsTo
-from zdynamo.client.api.validation import UNSENT, check_bucket, make_get
-from zdynamo.client.base import BaseClient
+from zdynamo.client.api.validation import UNSENT, check_bucket, check_deadline, make_get
+from zdynamo.client.base import BaseClient, _flatten
 from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.errors import ConfigError
@@ -34,16 +34,21 @@ _clients: dict[tuple[type, tuple[str, ...], str], Any] = {}
 class Bucket(Generic[C]):
     """A linearizable bucket. Creating this object needs neither a cluster nor its address."""
 
-    def __init__(self, client_type: type[C], options: Mapping[str, Any], *, default_name: str) -> None:
-        """Check the options. Raises: ConfigError."""
-        known = "bucket", "nodes", "token", "deadline_ms", "client"
+    def __init__(
+        self, client_type: type[C], options: Mapping[str, Any], *, default_name: str, other_options: Sequence[str] = ()
+    ) -> None:
+        """Check the options, whose names can be in either case. Raises: ConfigError, Refused, TypeError."""
+        if not isinstance(options, Mapping):
+            raise ConfigError(f"the zdynamo options are a {type(options).__name__}: use a dict")
+        self.options = options = {name.lower(): value for name, value in options.items() if value is not None}
+        known = "bucket", "nodes", "token", "deadline_ms", "client", *other_options
         if unknown := sorted(options.keys() - known):
-            raise ConfigError(f"unknown zdynamo option {unknown[0]!r}: use {', '.join(known)}")
+            raise ConfigError(f"unknown zdynamo option {unknown[0]!r}: remove it, or use {', '.join(known)}")
         if not isinstance(options.get("client"), client_type | None):
             raise ConfigError(f"the option 'client' has the wrong type: pass a zdynamo.{client_type.__name__}")
         self.name = check_bucket(options.get("bucket", default_name))
+        self._deadline_ms = check_deadline(options["deadline_ms"]) if "deadline_ms" in options else None
         self._client_type = client_type
-        self._options = options
         self._client: C | None = options.get("client")
 
     @property
@@ -54,7 +59,7 @@ class Bucket(Generic[C]):
 
     @property
     def deadline_ms(self) -> int:
-        return self.client._within_ms(self._options.get("deadline_ms"))
+        return self.client._within_ms(self._deadline_ms)
 
     def make_get(self, key: bytes) -> Get:
         return make_get(key, self.name)
@@ -82,11 +87,11 @@ class Bucket(Generic[C]):
         return outcomes
 
     def _shared_client(self) -> C:
-        nodes = self._options.get("nodes") or os.environ.get(NODES_VARIABLE, "")
-        addresses = parse_addresses([nodes] if isinstance(nodes, str) else nodes)
+        nodes = self.options.get("nodes") or os.environ.get(NODES_VARIABLE, "")
+        addresses = parse_addresses(_flatten([nodes]))
         if not addresses:
             raise ConfigError(f"no zdynamo nodes are configured: set {NODES_VARIABLE} to HOST:PORT,HOST:PORT,HOST:PORT")
-        token = self._options.get("token") or os.environ.get(tokens.VARIABLE, "")
+        token = self.options.get("token") or os.environ.get(tokens.VARIABLE, "")
         key = self._client_type, addresses, token
         client: C = _clients.get(key) or _clients.setdefault(key, self._client_type(addresses, token=token or None))
         return client

@@ -46,6 +46,12 @@ class SessionInterface(ServerSideSessionInterface):
         )
         self._sessions = Sessions(Client, options, framework="flask", encode=self._encode, decode=self._decode)
 
+    def regenerate(self, session: Session) -> None:
+        """Replace the ID. Flask-Session skips an empty session, so a login after `clear` would keep its ID."""
+        self._delete_session(self._get_store_id(session.sid))
+        session.sid = self._generate_sid(self.sid_length)
+        session.modified = True
+
     def save_session(self, app: Flask, session: Session | None, response: Response) -> None:
         """Save the session, unless its load or save has failed. Flask also calls this for the resulting error page."""
         if session is None or session.has_failed:

@@ -99,5 +99,8 @@ class Sessions(Generic[C]):
         return True, answer_of(outcome, Mutated).version
 
     def _key(self, session_id: str) -> bytes:
-        digest = sha256(session_id.encode(errors="surrogatepass")).hexdigest()
-        return f"session:{self._framework}:{digest}".encode()
+        return f"session:{self._framework}:{hash_id(session_id)}".encode()
+
+
+def hash_id(session_id: str) -> str:
+    return sha256(session_id.encode(errors="surrogatepass")).hexdigest()

@@ -9,7 +9,7 @@ from typing import Any
 import starsessions
 
 from zdynamo.client.aio import AsyncClient
-from zdynamo.web.sessions import Baseline, Sessions
+from zdynamo.web.sessions import Baseline, Sessions, hash_id
 
 __all__ = ["SessionStore"]
 
@@ -41,17 +41,16 @@ class SessionStore(starsessions.SessionStore):
     async def read(self, session_id: str, lifetime: int) -> bytes:
         loaded = await self._sessions.client._run(self._sessions.load(session_id))
         data, baseline = loaded or ({}, Baseline(session_id))
-        data.setdefault("__metadata__", {})["zdynamo"] = list(baseline)
+        data.setdefault("__metadata__", {})["zdynamo"] = {hash_id(session_id): [baseline.version, baseline.digest]}
         return self._serializer.serialize(data)
 
     async def write(self, session_id: str, data: bytes, lifetime: int, ttl: int) -> str:
         session = self._serializer.deserialize(data)
         metadata = session.setdefault("__metadata__", {})
         metadata.pop("last_access", None)  # Every load replaces it, so it would only make every page a change.
-        baseline = Baseline(*metadata.pop("zdynamo", [""]))
-        if baseline.session_id != session_id:  # The page had no cookie, or has regenerated the ID.
-            baseline = Baseline(session_id)
-        elif not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
+        loaded = metadata.pop("zdynamo", {}).get(hash_id(session_id), [])  # Empty if this page generated the ID.
+        baseline = Baseline(session_id, *loaded)
+        if loaded and not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
             baseline = Baseline(starsessions.generate_session_id())
         await self._sessions.client._run(self._sessions.save(baseline, session, ttl if lifetime else self._gc_ttl))
         return baseline.session_id

@@ -30,9 +30,8 @@ class Cache(BaseCache):
 
     def __init__(self, location: str | Sequence[str], params: Mapping[str, Any]) -> None:
         super().__init__(params)
-        options = {name.lower(): value for name, value in params.get("OPTIONS", {}).items()}
-        self._ignores_errors = options.pop("ignore_exceptions", False)
-        self._bucket = Bucket(Client, {"nodes": location} | options, default_name="web-cache")
+        options = {"nodes": location, **params.get("OPTIONS", {})}
+        self._bucket = Bucket(Client, options, default_name="web-cache", other_options=["ignore_exceptions"])
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         with self._handling_errors():
@@ -95,7 +94,7 @@ class Cache(BaseCache):
 
     def clear(self) -> None:
         with self._handling_errors():
-            self._handle().delete_prefix(PREFIX)
+            self._handle().delete_prefix(PREFIX, deadline_ms=self._bucket.deadline_ms)
 
     def _key(self, key: Any, version: int | None) -> bytes:
         name: bytes = self.make_and_validate_key(key, version).encode(errors="surrogatepass")
@@ -143,7 +142,7 @@ class Cache(BaseCache):
         try:
             yield
         except RequestError as error:
-            if not self._ignores_errors:
+            if not self._bucket.options.get("ignore_exceptions"):
                 raise
             logging.getLogger("zdynamo.web").warning("ignored a cache error in bucket %r: %s", self._bucket.name, error)
 

@@ -14,7 +14,7 @@ class SessionStore(SessionBase):
 
     def __init__(self, session_key: str | None = None) -> None:
         super().__init__(session_key)
-        options = {name.lower(): value for name, value in getattr(settings, "ZDYNAMO_SESSIONS", {}).items()}
+        options = getattr(settings, "ZDYNAMO_SESSIONS", {})
         serializer = self.serializer()
         self._sessions = Sessions(Client, options, framework="django", encode=serializer.dumps, decode=serializer.loads)
         self._baseline = Baseline(session_id="")
