@@ -33,6 +33,7 @@ NOTICE_S = 1  # Time for the clients to notice that a node has exited.
 ROUNDS_PER_STEP = 10  # Each load program completes this many rounds after every step.
 CURRENT = sys.executable
 CONFIG = """
+cluster.partitions = 32
 buckets.latest.conflict = "lww"
 buckets.merged.conflict = "merge:zdynamo.merge:union"
 """
