@@ -1,10 +1,14 @@
 """The manual's settings for web frameworks, under real web servers while nodes fail."""
 
+from threading import Thread
+from wsgiref.simple_server import make_server
+
 import pytest
 from benchmarks import page
 from benchmarks.failures import web_sessions
 from fault_tests import web
 from fault_tests.browsing.recipes import SECTIONS, read_recipe
+from fault_tests.browsing.users import Timeline, User
 from fault_tests.browsing.verdict import Page, judge
 from support.hosts import needs_hosts
 
@@ -26,6 +30,24 @@ def test_every_recipe_keeps_its_sessions_during_each_kind_of_fault(few_partition
     assert result.problems == []
     assert all(set(result.recipes[name].by_fault) >= set(options.faults) for name in SECTIONS)
     assert sum(verdict.races for verdict in result.recipes.values()) > 0
+
+
+def test_a_user_notices_a_logout_during_an_outage_that_is_longer_than_a_visit():
+    pages = []
+    timeline = Timeline(end_s=0.0)
+    schedule = iter([0.0] * 60 + [1.0])
+
+    def forgetful_site(_, start_response):
+        is_down = any(each.action == "login" for each in pages) and len(pages) < 59
+        start_response("500 Error" if is_down else "200 OK", [])
+        return [b'{"user": null, "cart": []}']
+
+    with make_server("127.0.0.1", 0, forgetful_site) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        User("ada", server.server_port, timeline, schedule, pages).browse(races=False)
+        server.shutdown()
+
+    assert judge(pages).total.unwanted_logouts == 1
 
 
 def test_a_recipe_that_a_release_lacks_is_refused():

@@ -17,7 +17,7 @@ import itertools
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -37,9 +37,10 @@ from fault_tests.browsing.users import Timeline, User
 from fault_tests.browsing.verdict import Page, Verdict, judge
 from fault_tests.browsing.web_servers import web_server
 from zdynamo.console import WrongUsage, note
+from zdynamo.devtools.local_cluster import ClusterFailed
 
 PAGES_PER_USER_S = 2
-HEALTHY_SECONDS = 2.0  # Before the first fault, and after the last recovery.
+HEALTHY_SECONDS = 2.0  # The users continue for this long after the last recovery.
 REST_SECONDS = 3.5  # Between faults. It exceeds `redis.timeout_ms`, so errors count towards their fault.
 RECOVERY_SECONDS = 90.0  # The run fails if the servers are not healthy this long after a fault.
 EXPRESS_MAY_FAIL_IN = ("isolate", "freeze", "unreachable")  # The Redis guide warns of this.
@@ -117,7 +118,8 @@ class Experiment:
             yield self._threads.submit(user.browse, races=recipe.is_native)
 
     def _inject_all(self, faults: Iterable[tuple[Fault, str]]) -> None:
-        time.sleep(HEALTHY_SECONDS)
+        with suppress(ClusterFailed):  # The verdict reports a site that serves no login.
+            wait_until(self._has_logins)
         for number, (fault, victim) in enumerate(faults, start=1):
             pages = sum(map(len, self._pages.values()))
             note(f"fault {number} at {self._timeline.elapsed_s():.1f} s, after {pages:,} pages: {fault} {victim}")
@@ -132,6 +134,10 @@ class Experiment:
             wait_until(self._store.is_healthy, RECOVERY_SECONDS)
             for visit in visits:
                 visit.result()
+
+    def _has_logins(self) -> bool:
+        """Return True once half of each site's users have tried to log in, so that a fault can log them out."""
+        return all(2 * sum(page.action == "login" for page in pages) >= self._users for pages in self._pages.values())
 
     def _visit_new_worker(self, recipe: Recipe, fault_number: int) -> None:
         """Start a worker on its own port, so that no other can serve its pages, and visit it without pauses."""

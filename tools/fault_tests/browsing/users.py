@@ -56,10 +56,14 @@ class User:
         """Repeat visits until the run is over. With `races`, half of the logouts race a save."""
         with suppress(_RunOver):
             while True:
-                self.visit(races=races and self._random.random() < 0.5)
+                self.visit(races=races and self._random.random() < 0.5, reloads=True)
 
-    def visit(self, *, races: bool) -> None:
-        """Log in, fill a cart, log out and replay the cookie. Give up after losing the login."""
+    def visit(self, *, races: bool, reloads: bool = False) -> None:
+        """Log in, fill a cart, log out and replay the cookie. Give up after losing the login.
+
+        With `reloads`, a failed page is followed by views until one succeeds. Otherwise, the visit could end during an
+        outage, without showing whether its session survived.
+        """
         visitor = next(self._visitors)
         cookies: Cookies = {}
         for action, item in self._plan_visit():
@@ -68,6 +72,8 @@ class User:
                 return
             if action == "add" and page.is_ok and page.user != visitor:
                 return
+            while reloads and not page.is_ok:
+                page = self._open(visitor, "view", cookies, self._wait())
         if self._ended:  # A delayed write can restore a session after the first replay.
             self._replay(*self._ended)
         self._ended = (visitor, cookies)
