@@ -49,6 +49,7 @@ from typing import IO, Annotated, Literal
 from harness.background import background_thread
 from harness.cluster import run_folder
 from harness.hosts import why_unavailable
+from harness.io_errors import forbid_io_errors
 from harness.output import Progress
 from harness.runner import Seed, exit_with_list, random_seed, replay_command
 from msgspec import Struct, field
@@ -138,6 +139,7 @@ def record_history(options: Options) -> list[Line]:
     _check_environment(plan, options)
     note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'export', 'keep'))}")
     with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
+        stack.enter_context(forbid_io_errors(folder))
         file = stack.enter_context(_open_output("--history", options.history, "wb")) if options.history else None
         recorder = Recorder(file)
         run_plan(plan, name, options.seed, folder, recorder, stack.enter_context(_logging(progress, recorder)))
