@@ -174,6 +174,24 @@ def test_flask_logs_one_error_for_a_failed_load_or_save(cluster, caplog, cookie)
     assert [record.exc_info[0] for record in caplog.records if record.exc_info] == [ConfigError]
 
 
+def test_flask_does_not_undo_a_logout_that_flashes_a_message(cluster):
+    def log_out(session):
+        session.clear()
+        session["message"] = "Goodbye"
+
+    def view(session):
+        session["cart"] = ["milk"]
+        logouts.append(site.page(cookie, log_out))
+
+    logouts = []
+    site = FlaskSite(cluster)
+    cookie = site.write(user=7).cookie
+
+    assert site.page(cookie, view) == (200, None, [])
+    assert site.read(cookie) == {}
+    assert site.read(logouts[0].cookie) == {"message": "Goodbye"}
+
+
 def test_flask_keeps_the_cookie_of_a_concurrent_login(cluster):
     site = FlaskSite(cluster)
     cookie = site.write(cart=["milk"]).cookie

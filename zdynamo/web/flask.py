@@ -23,6 +23,12 @@ class Session(ServerSideSession):
         super().__init__(data, **arguments)
         self.is_deleted = False  # A save has found that another page deleted the session.
         self.has_failed = False  # A save has raised an error.
+        self.cleared_sid: str | None = None  # The ID of the stored session, if this page has cleared it.
+
+    def clear(self) -> None:
+        super().clear()
+        if self.baseline.version:
+            self.cleared_sid = self.sid
 
 
 class SessionInterface(ServerSideSessionInterface):
@@ -57,6 +63,8 @@ class SessionInterface(ServerSideSessionInterface):
         if session is None or session.has_failed:
             return
         try:
+            if session and session.sid == session.cleared_sid:  # A logout with a flashed message must still delete.
+                self.regenerate(session)
             super().save_session(app, session, response)
         except ZdynamoError:
             session.has_failed = True
