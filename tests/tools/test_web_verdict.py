@@ -34,15 +34,16 @@ HISTORIES = {
     "a failed save is absent": ([LOGIN, failed("add", item="tea"), page("view")], ["failed pages"]),
     "a failed save is present": ([LOGIN, failed("add", item="tea"), page("view", cart=["tea"])], ["failed pages"]),
     "a surviving session counts once": ([LOGIN, LOGOUT, page("replay"), page("replay")], ["undone logouts"]),
+    "a cart survives": ([LOGIN, LOGOUT, page("replay", user=None, cart=["tea"])], ["undone logouts"]),
     "a session returns later": ([LOGIN, LOGOUT, REFUSED_REPLAY, page("replay")], ["undone logouts"]),
     "a failed logout had no effect": ([LOGIN, failed("logout"), page("replay")], ["failed pages"]),
     "a failed logout had its effect": ([LOGIN, failed("logout"), REFUSED_REPLAY], ["failed pages"]),
     "a tab loads before the logout": ([LOGIN, LOGOUT, page("race"), REFUSED_REPLAY], []),
     "a tab loads after the logout": ([LOGIN, page("race", user=None), LOGOUT, REFUSED_REPLAY], []),
     "a tab restores the session": ([LOGIN, LOGOUT, page("race"), page("replay")], ["undone logouts"]),
-    "a tab is interrupted": ([LOGIN, LOGOUT, failed("race", status=400)], []),
+    "a tab is interrupted": ([LOGIN, LOGOUT, failed("race", status=400, is_interrupted=True)], []),
     "a tab fails": ([LOGIN, LOGOUT, failed("race")], ["failed pages"]),
-    "an interruption without a logout": ([LOGIN, failed("add", status=400)], ["failed pages"]),
+    "an interruption without a logout": ([LOGIN, failed("race", status=400)], ["failed pages"]),
 }
 
 
@@ -81,4 +82,8 @@ def test_a_run_without_a_whole_visit_fails():
 
 
 def test_only_tabs_that_loaded_the_session_count_as_races():
-    assert judge([page("race"), failed("race", status=400), page("race", user=None)]).races == 2
+    assert judge([page("race"), failed("race", is_interrupted=True), page("race", user=None)]).races == 2
+
+
+def test_another_users_session_fails_a_run_even_before_the_login():
+    assert judge([page("view", user="bob"), *VISIT]).problems == ["pages with another user's session: 1"]

@@ -51,18 +51,14 @@ class Options(Struct, kw_only=True):
     recipes: Annotated[Sequence[Name], "recipes to run, concurrently on one cluster"] = ("django",)
     manual: Annotated[str | None, "take the recipes from this release", {"choices": list(COMMITS)}] = None
     faults: Annotated[Sequence[Fault], "faults to inject"] = ("restart", "kill", "isolate", "freeze")
-    seconds: Annotated[float, "duration of each fault"] = 5.0
+    seconds: Annotated[float, "duration of each fault, unless a new worker needs longer for its visit"] = 5.0
     rate: Annotated[int, "pages per second, for each recipe"] = 100
     workers: Annotated[int, "number of processes of each web server"] = 2
     key: Annotated[bool, "give the cluster a key, and the sites a token for their buckets"] = False
     p999_ms: Annotated[
         float, "limit of the p99.9 on the Python client, or 0 for no limit", {"type": non_negative(float)}
     ] = 300.0
-    short: Annotated[
-        bool,
-        "inject each fault once, at the busiest gateway, and until the new workers have served a visit; "
-        "check no latency",
-    ] = False
+    short: Annotated[bool, "inject each fault once, at the busiest gateway, and check no latency"] = False
     keep: Annotated[Path | None, "keep the logs, the data and each recipe's pages in this directory"] = None
 
 
@@ -128,8 +124,7 @@ class Experiment:
             with injected(fault, victim, self._store, self._hosts):
                 visits = [self._threads.submit(self._visit_new_worker, recipe, number) for recipe in starting]
                 time.sleep(self._options.seconds)
-                if self._options.short:
-                    wait(visits)
+                wait(visits)  # Otherwise, a slow start could miss the fault.
             time.sleep(REST_SECONDS)
             wait_until(self._store.is_healthy, RECOVERY_SECONDS)
             for visit in visits:

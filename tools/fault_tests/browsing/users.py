@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from http.cookies import SimpleCookie
 from random import Random
@@ -98,8 +99,10 @@ class User:
         with ThreadPoolExecutor(1) as tab:
             saving = tab.submit(self._open, visitor, "race", tab_cookies, due_s, "sugar")
             time.sleep(delay_s)
+            overlaps = not saving.done()
             self._open(visitor, "logout", dict(cookies), due_s + delay_s)
-            saving.result()
+            page = saving.result()
+            page.is_interrupted = overlaps and page.status == HTTPStatus.BAD_REQUEST
         if tab_cookies != cookies:  # The save must not continue the login under a new ID either.
             self._replay(visitor, tab_cookies)
 
@@ -117,9 +120,11 @@ class User:
 
     def _open(self, visitor: str, action: Action, cookies: Cookies, due_s: float, item: str = "") -> Page:
         page = Page(visitor=visitor, action=action, item=item, due_s=due_s)
+        first_fault = self._timeline.fault
         page.status, body = _fetch(self._port, f"/{action}/{item or visitor}", cookies)
         page.latency_ms = round(1000 * (self._timeline.elapsed_s() - due_s), 2)
-        page.fault = self._timeline.fault if due_s < self._timeline.recovered_s else HEALTHY
+        fault = self._timeline.fault if page.status else first_fault  # A page that hangs outlasts its fault.
+        page.fault = fault if due_s < self._timeline.recovered_s else HEALTHY
         if page.is_ok:
             found = json.loads(body)
             page.user = found["user"]

@@ -24,18 +24,14 @@ class Page(Struct, kw_only=True):
     status: int = HTTPStatus.OK  # Zero if there was no complete response.
     user: str | None = None  # The user and the cart that the site found in the session, before the action.
     cart: list[str] = []
-    fault: str = HEALTHY  # The latest fault when the response arrived.
+    fault: str = HEALTHY  # The latest fault when the response arrived, or without one, when the request was sent.
+    is_interrupted: bool = False  # Django's `SessionInterrupted`, its correct response to a save after a logout.
     due_s: float = 0.0  # The scheduled time, since the start of the run.
     latency_ms: float = 0.0
 
     @property
     def is_ok(self) -> bool:
         return self.status == HTTPStatus.OK
-
-    @property
-    def is_interrupted(self) -> bool:
-        """Whether this is Django's `SessionInterrupted`, its correct response to a save after a logout."""
-        return self.action == "race" and self.status == HTTPStatus.BAD_REQUEST
 
 
 class Figures(Struct, kw_only=True):
@@ -75,6 +71,8 @@ def judge(pages: Sequence[Page], *, may_fail_in: Sequence[str] = (), p999_limit_
         if fault in may_fail_in:
             del counts["failed pages"]
         problems += [f"{harm}: {count} (fault: {fault})" for harm, count in counts.items()]
+    if foreign := sum(page.user not in (None, page.visitor) for page in pages):
+        problems.append(f"pages with another user's session: {foreign}")
     if not any(page.action == "replay" and page.is_ok for page in pages):
         problems.append("no user completed a visit")
     if 0 < p999_limit_ms <= total.p999_ms:
@@ -91,7 +89,7 @@ def find_harms(visit: Sequence[Page]) -> Iterator[tuple[Harm, Page]]:
         if not page.is_ok and not page.is_interrupted:
             yield "failed pages", page
         if page.is_ok and page.action != "race":  # The second tab may load the session before or after the logout.
-            if expected == "out" and page.user is not None:
+            if expected == "out" and (page.user is not None or page.cart):
                 yield "undone logouts", page
                 expected = "either"
             elif expected == "in" and page.user != page.visitor:
