@@ -276,7 +276,7 @@ class Client(BaseClient[V, N]):
     def close(self) -> None:
         """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat.
 
-        The callbacks of completed calls finish first, unless a callback is the caller or none finishes for 5 seconds.
+        The callbacks of completed calls finish first, unless a callback is the caller or none finishes for 7 seconds.
         """
         if isinstance(driver := self._drivers.get(os.getpid()), IoThread):
             driver.wait_for_callbacks()  # First, because they may call the client.

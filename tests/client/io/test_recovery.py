@@ -3,6 +3,8 @@
 import asyncio
 import inspect
 import itertools
+import subprocess
+import sys
 import threading
 import time
 
@@ -13,6 +15,8 @@ from support.socket_faults import Injected, SocketFaults
 
 from zdynamo import AsyncClient, Client, errors
 from zdynamo.client.api import operations
+from zdynamo.client.engine.core import ClientCore
+from zdynamo.client.engine.discovery import FAR_FUTURE_MS
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import Get, Put
 from zdynamo.testkit import Shape, simulate
@@ -244,3 +248,36 @@ def test_a_watch_continues_after_an_error_at_each_socket_operation_of_a_poll(kin
     run(body, kind(cluster.addresses, context=cluster.context))
 
     assert faults.raised
+
+
+@pytest.mark.zdynamo(nodes=1, partitions=2)
+def test_a_new_core_dates_its_retries_by_the_time_that_the_old_one_learned(zdynamo_simulation):
+    client = zdynamo_simulation.client()
+    client.put("k", 1)
+    old = client._driver()._core
+    new = ClientCore(["a:client"], client=bytes(8))
+
+    new.inherit_cluster(old)
+
+    times_ms = [core._discovery.cluster_time_ms(client._now_ms(), wall_ms=0) for core in (old, new)]
+    assert times_ms[0] == times_ms[1] < FAR_FUTURE_MS
+
+
+EXITS_AFTER_AN_ERROR = """
+import logging, threading, zdynamo, zmq
+
+exiting = threading.Event()
+client = zdynamo.Client("127.0.0.1:1")
+threading._register_atexit(exiting.set)
+logging.getLogger("zdynamo").addFilter(lambda _: exiting.wait())  # The log is slower than the program.
+zmq.Context.socket = None
+client.get("k")
+"""
+
+
+@pytest.mark.slow
+def test_the_cause_is_logged_although_the_failed_call_ends_the_program():
+    program = subprocess.run([sys.executable, "-c", EXITS_AFTER_AN_ERROR], capture_output=True, text=True, check=False)
+
+    assert "see its log" in program.stderr
+    assert "'NoneType' object is not callable" in program.stderr

@@ -33,6 +33,11 @@ class Discovery:
         self._clock_read_at_ms = 0
         self._clock_reading_ms = FAR_FUTURE_MS  # The `wall_ms` of the topology requested at that time.
 
+    def inherit(self, previous: "Discovery") -> None:
+        self.cluster = previous.cluster
+        self._clock_read_at_ms = previous._clock_read_at_ms
+        self._clock_reading_ms = previous._clock_reading_ms
+
     def cluster_time_ms(self, now_ms: int, wall_ms: int) -> int:
         """Return a Unix time that no member's clock has passed, even if the client's own `wall_ms` is wrong.
 

@@ -16,7 +16,9 @@ from msgspec import Struct, field
 
 from zdynamo.client.io.completions import pause
 
-STUCK_AFTER_S = 5.0  # If no callback finishes for this long, the remaining ones are no longer waited for.
+# If no callback finishes for this long, the remaining ones are no longer waited for. It leaves time for a callback's
+# own call to reach the default deadline.
+STUCK_AFTER_S = 7.0
 POLL_S = 0.01
 STUCK = "stopped waiting for %d callbacks of completed calls, because none finished for %g s"
 

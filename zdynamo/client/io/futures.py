@@ -75,7 +75,7 @@ class CallFuture(TrackedFuture):
         """Run or defer the callbacks. `Future` calls this after it has woken its waiters."""
         invoke = Future._invoke_callbacks  # type: ignore[attr-defined]  # The stubs omit it.
         if self.callback_queue and self._done_callbacks:  # type: ignore[attr-defined]
-            self.callback_queue.run(invoke, self)
+            self.callback_queue.put(CallFuture(self.within_ms), read=invoke, outcome=self)
         else:
             invoke(self)
 
@@ -151,8 +151,11 @@ class FutureQueue:
             self._arrived.put((future, read, outcome))
 
     def run(self, function: Callable[[Any], Any], argument: Any) -> None:
-        """Call a function on a worker, and discard its result or exception."""
-        self.put(CallFuture(within_ms=0), read=function, outcome=argument)
+        """Call a function on a worker. It counts as a callback, so closing and exiting wait for it."""
+        future = CallFuture(within_ms=0)
+        future.owner = self
+        future.add_done_callback(lambda _: function(argument))
+        self.put(future, read=lambda _: None, outcome=None)
 
     def check_workers(self) -> int | None:
         """Replace the worker if it is blocked. Return the milliseconds until the next check, or None if idle."""

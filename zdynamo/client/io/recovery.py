@@ -39,6 +39,10 @@ class RecoveringDriver(Driver):
     def _fail_calls(self, error: BaseException) -> None:
         """Report an error, and fail the calls submitted so far. Calls that their callers make in response are kept."""
         self._has_failed = True
+        if monotonic() - self._reported_at_s.get(type(error), -math.inf) >= REPORT_EVERY_S:
+            self._reported_at_s[type(error)] = monotonic()
+            with suppress(Exception):  # The calls must fail even if the log does.
+                self._report(error)  # First, because a failed call can end the program.
         while self._inbox:
             if isinstance(queued := self._inbox.popleft(), Submission):
                 self._pending[queued] = None
@@ -46,9 +50,6 @@ class RecoveringDriver(Driver):
         for submission in list(self._pending):
             with suppress(Exception):  # The error may recur in one completion, which must not prevent the others.
                 self._complete([Complete(submission, submission.outcome_after_io_error(cause))])
-        if monotonic() - self._reported_at_s.get(type(error), -math.inf) >= REPORT_EVERY_S:
-            self._reported_at_s[type(error)] = monotonic()
-            self._report(error)
 
     def _replace_core(self) -> None:
         """Continue with a core that knows the same cluster. It has a new client ID, so no request ID is reused."""
