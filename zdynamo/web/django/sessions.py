@@ -1,9 +1,11 @@
 """Django's session engine."""
 
 from contextlib import suppress
+from typing import Any
 
 from django.conf import settings
-from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
+from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
+from django.utils.crypto import get_random_string
 
 from zdynamo.client.blocking import Client
 from zdynamo.web.sessions import UNKNOWN_VERSION, Baseline, Data, Sessions
@@ -61,6 +63,10 @@ class SessionStore(SessionBase):
     @classmethod
     def clear_expired(cls) -> None:
         """Do nothing, because the nodes delete expired sessions."""
+
+    def _get_new_session_key(self) -> Any:
+        """Return a random key like Django, but without reading it. The conditional save detects a key in use."""
+        return get_random_string(length=32, allowed_chars=VALID_KEY_CHARS)
 
     def _load(self, session_key: str | None) -> tuple[Data, Baseline] | None:
         return self._sessions.client._run(self._sessions.load(session_key)) if session_key else None
