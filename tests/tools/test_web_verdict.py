@@ -58,12 +58,16 @@ def test_interleaved_visits_are_judged_separately():
     assert judge([each for pair in zip(VISIT, other, strict=True) for each in pair]).problems == []
 
 
-def test_an_exemption_covers_only_the_failed_pages_of_its_fault_and_still_counts_them():
+def test_each_harm_is_a_problem_and_counts_towards_its_fault():
     harmed = [failed("view", fault="kill"), failed("view", fault="freeze"), page("view", user=None, fault="freeze")]
 
-    verdict = judge([LOGIN, *harmed, LOGOUT, REFUSED_REPLAY], may_fail_in=["freeze"])
+    verdict = judge([LOGIN, *harmed, LOGOUT, REFUSED_REPLAY])
 
-    assert verdict.problems == ["failed pages: 1 (fault: kill)", "unwanted logouts: 1 (fault: freeze)"]
+    assert verdict.problems == [
+        "failed pages: 1 (fault: kill)",
+        "failed pages: 1 (fault: freeze)",
+        "unwanted logouts: 1 (fault: freeze)",
+    ]
     assert {fault: each.failed_pages for fault, each in verdict.by_fault.items()} == {"none": 0, "kill": 1, "freeze": 1}
     assert (verdict.total.pages, verdict.total.failed_pages, verdict.total.unwanted_logouts) == (6, 2, 1)
 

@@ -6,7 +6,7 @@ and frozen (SIGSTOP). `unreachable` also cuts it off from the web servers. A new
 of each kind. With django, flask and fastapi, which use the Python client, half of the logouts race a save.
 
 A page counts towards the latest fault, and its latency counts from its scheduled time. The run fails after a failed
-page, an unwanted or undone logout, or a lost save. Only Express may fail pages, if a node is frozen or cut off.
+page, an unwanted or undone logout, or a lost save.
 
     tools/chaos.py web --recipes flask --key       12 faults, in about two minutes
     tools/chaos.py web --short --rate 5 --recipes django flask fastapi django-redis flask-redis express
@@ -43,7 +43,6 @@ PAGES_PER_USER_S = 2
 HEALTHY_SECONDS = 2.0  # The users continue for this long after the last recovery.
 REST_SECONDS = 3.5  # Between faults. It exceeds `redis.timeout_ms`, so errors count towards their fault.
 RECOVERY_SECONDS = 90.0  # The run fails if the servers are not healthy this long after a fault.
-EXPRESS_MAY_FAIL_IN = ("isolate", "freeze", "unreachable")  # The Redis guide warns of this.
 COLUMNS = ("Pages", "Failed pages", "Unwanted logouts", "Undone logouts", "Lost saves", "p50", "p99", "p99.9", "Max")
 
 
@@ -144,7 +143,6 @@ class Experiment:
     def _judge(self, recipe: Recipe) -> Verdict:
         return judge(
             self._pages[recipe.name],
-            may_fail_in=EXPRESS_MAY_FAIL_IN if recipe.framework == "Express" else (),
             p999_limit_ms=self._options.p999_ms if recipe.is_native and not self._options.short else 0,
         )
 

@@ -53,10 +53,10 @@ class Verdict(Struct, kw_only=True):
     problems: list[str]
 
 
-def judge(pages: Sequence[Page], *, may_fail_in: Sequence[str] = (), p999_limit_ms: float = 0) -> Verdict:
+def judge(pages: Sequence[Page], *, p999_limit_ms: float = 0) -> Verdict:
     """Judge the pages of one site, which are in order within each visit.
 
-    Every harm is a problem, except for failed pages during the faults `may_fail_in`. A limit of zero is not checked.
+    Every harm is a problem. A limit of zero is not checked.
     """
     visits = defaultdict(list)
     for page in pages:
@@ -68,8 +68,6 @@ def judge(pages: Sequence[Page], *, may_fail_in: Sequence[str] = (), p999_limit_
     for fault in dict.fromkeys(page.fault for page in pages):
         counts = Counter(harm for harm, page in harms if page.fault == fault)
         by_fault[fault] = _summarize([page for page in pages if page.fault == fault], counts)
-        if fault in may_fail_in:
-            del counts["failed pages"]
         problems += [f"{harm}: {count} (fault: {fault})" for harm, count in counts.items()]
     if foreign := sum(page.user not in (None, page.visitor) for page in pages):
         problems.append(f"pages with another user's session: {foreign}")
