@@ -140,7 +140,8 @@ VOLUME_NOTE = """The table omits etcd's gets. They are several times slower here
 be an artefact of this benchmark, and would favour zdynamo."""
 TEN_MILLION = "The last column of the previous table is a separate measurement."
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
-[Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
+[Redis failover](../guide/redis-failover.md), which had no retries for redis-py in 0.7.
+Each sets new keys, with {interval_ms} ms between commands, while the
 server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.
 Lost writes are the acknowledged keys that the surviving servers lack, over all clients and rounds."""
 SENTINEL_METHOD = """Each of three servers has its own network namespace, and runs a node with its gateway, or Redis
@@ -327,6 +328,8 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
 def _web(comparison: web_sessions.Comparison) -> Iterator[str]:
     yield from ("### Web applications", WEB.format(rate=comparison.rate, seconds=comparison.seconds))
     yield from (_table(header, rows) for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()))
+    if comparison.remark:
+        yield comparison.remark
     yield WEB_METHOD.format_map(comparison.versions)
     yield WEB_REDIS.format(down_after_ms=web_sessions.DOWN_AFTER_MS, **comparison.versions)
     yield from (f"Error in {problem}." for problem in comparison.problems)
