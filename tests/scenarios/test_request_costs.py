@@ -8,6 +8,7 @@ from itertools import islice
 from random import Random
 from statistics import median
 
+import pytest
 from msgspec import Struct
 from support.scenarios import BUCKET, DEADLINE_MS, NAMES, cluster
 
@@ -75,6 +76,7 @@ def test_concurrent_puts_share_their_peer_frames() -> None:
     assert 0 < median(loop.measure("put", in_flight=64, total=1280).peer_frames for _ in range(3)) <= 0.10
 
 
+@pytest.mark.slow
 def test_a_single_put_waits_for_about_one_fsync() -> None:
     assert 1 <= ClosedLoop().measure("put", in_flight=1, total=600).fsync_times <= 1.25
 

@@ -178,6 +178,7 @@ def test_every_kind_of_fault_happens(kind: str) -> None:
     assert {fault.name for fault in done.faults.log} == {kind}
 
 
+@pytest.mark.slow
 def test_most_requests_of_a_run_with_bursts_take_the_shortcuts() -> None:
     coverage = run_workload(RunPlan(seed=5, nodes=3, seconds=4, faults=())).coverage
 

@@ -34,6 +34,7 @@ def test_a_summary_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert shown.err == "zdynamo: seeds 1 to 2\n"
 
 
+@pytest.mark.slow
 def test_json_output_is_a_document(capsys: pytest.CaptureFixture[str]) -> None:
     code = main(
         ["simulate", "--seed", "7", "--seeds", "1", "--nodes", "3", "--seconds", "3", "--faults", "kill", "--json"]
@@ -126,7 +127,11 @@ def test_every_fault_is_documented() -> None:
         (["--faults", "none,kill"], "unknown fault 'none': use none, or any of kill, "),
         (["--faults", "blackout", "--consistency", "eventual"], "use --consistency linearizable"),
         (["--faults", "lost-majority", "--consistency", "convergent"], "use --consistency linearizable"),
-        (["--seed", "5", "--seeds", "1", "--seconds", "1", "--json", "--histories", __file__], "cannot write to"),
+        pytest.param(
+            ["--seed", "5", "--seeds", "1", "--seconds", "1", "--json", "--histories", __file__],
+            "cannot write to",
+            marks=pytest.mark.slow,
+        ),
         (["--faults", "loss", "--consistency", "sequential"], "use pause, delay, skew"),
         (["--seconds", "inf"], "expected a duration"),
         (["--seconds", "1e30"], "use at most 86400s"),

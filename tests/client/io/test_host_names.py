@@ -50,6 +50,7 @@ def test_a_node_is_connected_by_name_while_another_lookup_stalls() -> None:
         assert client.events == [Connected(address)]
 
 
+@pytest.mark.slow
 def test_a_connection_follows_a_dns_change() -> None:
     with FakeDns({"a.test": ["127.0.0.2"]}) as server, watched(server) as client:
         with node("127.0.0.2") as before:
