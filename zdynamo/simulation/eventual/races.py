@@ -15,6 +15,7 @@ from zdynamo.client.api.update import DELETE, Function, Pause, Steps, Update
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.engine.outcomes import changed_by
 from zdynamo.client.values import Value, encode_value, value_of
+from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import RequestError, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import ClientRequest, WriteRequest
@@ -98,7 +99,7 @@ RESULTS: dict[tuple[RacingCall, ...], list[State]] = {
     (Racer.join, Racer.delete): [ABSENT, ([["bob"]], 1)],
     (Racer.shorten, Racer.delete): [ABSENT],
 }
-# [exemption: delayed-race] A delay or a distant site can give a delete and a rewrite different coordinators.
+# [exemption: delayed-race] A delay, an overload or a distant site can give a delete and a rewrite different coordinators.
 RESULTS_AFTER_DELAY: dict[tuple[RacingCall, ...], list[State]] = {
     (Racer.join, Racer.delete): [([["ann", "bob"]], 1)],
     (Racer.shorten, Racer.delete): [([["ann"]], 0)],
@@ -116,6 +117,7 @@ class Races:
         self._random = random
         self._names = tuple(sorted(simulation.nodes))
         self._has_distant_sites = any(simulation.network.round_trips_ms.values())
+        self._is_overloaded = simulation.limits.requests_max < NodeLimits().requests_max
         self._racers: list[Racer] = []
         self._referee = VirtualDriver(simulation, self._names, random=random)
 
@@ -152,7 +154,7 @@ class Races:
         yield Pause(LATE_MS)
         state = self._state_of(value_of((yield from until_answered(make_get(key, bucket)))))
         expected = [each for chosen in product(*applied) for each in RESULTS[tuple(compress(calls, chosen))]]
-        is_delayed = any(racer.has_delayed for racer in racers) or self._has_distant_sites
+        is_delayed = any(racer.has_delayed for racer in racers) or self._has_distant_sites or self._is_overloaded
         if is_delayed and all(True in each for each in applied):
             expected += RESULTS_AFTER_DELAY.get(calls, [])
         self.coverage["races"] += 1
