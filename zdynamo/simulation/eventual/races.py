@@ -99,7 +99,7 @@ RESULTS: dict[tuple[RacingCall, ...], list[State]] = {
     (Racer.join, Racer.delete): [ABSENT, ([["bob"]], 1)],
     (Racer.shorten, Racer.delete): [ABSENT],
 }
-# [exemption: delayed-race] A delay, an overload or a distant site can give a delete and a rewrite different coordinators.
+# [exemption: delayed-race] A delay, an overload or a distant site can give the two calls different coordinators.
 RESULTS_AFTER_DELAY: dict[tuple[RacingCall, ...], list[State]] = {
     (Racer.join, Racer.delete): [([["ann", "bob"]], 1)],
     (Racer.shorten, Racer.delete): [([["ann"]], 0)],
