@@ -51,13 +51,12 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "work.counts", "work.calls",
-    "bookkeeping", "memory",
-    "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions", "volume.overload", "balance",
-    "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability", "wide_area.sites",
-    "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow", "rebalance.refill",
-    "rebalance.drain", "rebalance.throttle", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
-    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
-    "failures.web_sessions",
+    "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions",
+    "volume.overload", "balance", "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability",
+    "failures.web_sessions", "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch",
+    "ranges.ranges", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.throttle",
+    "rebalance.join_in_wave", "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark",
+    "redis_gateway.idle_connections", "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":
