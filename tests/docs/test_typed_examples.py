@@ -9,6 +9,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
+SEPARATE_EXAMPLES = {"applications", "redis"}  # On these pages, each block belongs to another application.
 INFERENCE = ROOT / "tests" / "client" / "typed_program.py"
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PRELUDE = "from zdynamo import Client; db = Client()"  # Some pages continue with the client of another page.
@@ -16,10 +17,10 @@ FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-
 FLAGS += ["--disable-error-code=import-untyped"]  # Some examples use third-party packages without annotations.
 
 
-def as_module(page: str) -> str:
-    """Return the code of a page, with each line at its position in the page."""
+def as_module(page: str, blocks) -> str:
+    """Return the code of some blocks of a page, with each line at its position in the page."""
     lines = [PRELUDE]
-    for block in BLOCK.finditer(page):
+    for block in blocks:
         lines += [""] * (page.count("\n", 0, block.start(1)) - len(lines)) + block[1].splitlines()
     return "\n".join(lines)
 
@@ -27,9 +28,14 @@ def as_module(page: str) -> str:
 @pytest.mark.slow
 def test_the_examples_pass_a_strict_type_check_that_infers_the_values_of_typed_handles(tmp_path):
     pages = [page for page in PAGES if BLOCK.search(page.read_text())]
-    modules = [tmp_path / f"page_{page.stem.replace('-', '_')}.py" for page in pages]
-    for page, module in zip(pages, modules, strict=True):
-        module.write_text(as_module(page.read_text()))
+    modules = []
+    for page in pages:
+        text = page.read_text()
+        blocks = list(BLOCK.finditer(text))
+        programs = [[block] for block in blocks] if page.stem in SEPARATE_EXAMPLES else [blocks]
+        for number, program in enumerate(programs):
+            modules.append(tmp_path / f"page_{page.stem.replace('-', '_')}_{number}.py")
+            modules[-1].write_text(as_module(text, program))
 
     checked = subprocess.run(
         [sys.executable, "-m", "mypy", *FLAGS, *modules, INFERENCE],
