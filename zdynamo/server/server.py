@@ -31,6 +31,7 @@ from zdynamo.server.data_directory import DataDirectory, Directory, MemoryDirect
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
 from zdynamo.server.net.connection_limit import ConnectionLimit, connection_limits
+from zdynamo.server.net.loopback import loopback_problem
 from zdynamo.server.net.peer_health import ask_peers, other_owners
 from zdynamo.server.net.sockets import KEY_RETRY_MS, bind, external_socket, local_ip_address
 from zdynamo.server.settings import addresses_of, buckets_of, keys_of, limits_of, profile_of, timing_of
@@ -145,6 +146,7 @@ class Server:
             membership, channels, pub=pub, subs=subs,
             save=directory.save, log=self._create_log(self._name), resolver=self._resolver(),
             credentials=credentials_of(self.visitor_token),
+            loopback_problem=loopback_problem(config.node, bound=clients.get_string(zmq.LAST_ENDPOINT)),
         )  # fmt: skip
         process_id = node.process_id = membership.cluster.me.process_id.encode()
         sender = Sender(channels, process_id=process_id, resolver=self._resolver(), port_keys=self._port_keys)

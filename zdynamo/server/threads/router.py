@@ -14,16 +14,19 @@ from zdynamo.core.membership.events import (
     Publish,
     QuerySeed,
     SavedMembership,
+    SeedResponded,
     StopNode,
 )
 from zdynamo.core.membership.membership import Membership
 from zdynamo.errors import Malformed, StoreFailed
 from zdynamo.protocol import codec
+from zdynamo.protocol.client import Topology
 from zdynamo.protocol.gossip import heartbeat_topic, topics_for
 from zdynamo.protocol.internal import View
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.server.clock import now
 from zdynamo.server.log import Log
+from zdynamo.server.net.loopback import is_on_other_machine
 from zdynamo.server.net.seeds import Seeds
 from zdynamo.server.net.sockets import connect, disconnect
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
@@ -67,9 +70,11 @@ class Router:
         log: Log,
         resolver: NameResolver,
         credentials: tuple[Credential, ...] = (OPEN,),
+        loopback_problem: str = "",
     ) -> None:
         """Set up polling. `subs` has one socket per key that members may use, and `credentials` are for seeds."""
         self._membership = membership
+        self._loopback_problem = loopback_problem  # Why other machines cannot reach this node. Empty if they can.
         self._pub = pub
         self._subs = subs
         self._news = channels.source("news")
@@ -123,6 +128,7 @@ class Router:
                 self._read_dns_results()
             else:
                 for response in self._seeds.answers(ready):
+                    self._check_reachable(response)
                     self._step(response)
         moment = now()
         if self._resolver.in_use and moment.monotonic_ms >= self._dns_check_at_ms:
@@ -133,6 +139,16 @@ class Router:
             self._apply(self._membership.step(Tick(), moment))
             self._log.catch_up()
         return True
+
+    def _check_reachable(self, response: SeedResponded) -> None:
+        """Raise NodeFailed if a node on loopback has no data yet, and has found a running node on another machine."""
+        cluster = self._membership.cluster
+        if not self._loopback_problem or (cluster.id and not cluster.is_forming):
+            return
+        members = response.answer.members if isinstance(response.answer, Topology) else ()
+        running = [member.record.addresses.client for member in members if member.state != "down"]
+        if any(map(is_on_other_machine, (response.endpoint, *running))):
+            raise NodeFailed(f"this node cannot join nodes on other machines, because {self._loopback_problem}")
 
     def _read_gossip(self, sub: Socket) -> None:
         for parts in waiting(sub, MESSAGES_MAX):
@@ -182,6 +198,8 @@ class Router:
                     is_saved = self._persist(saved)
                 case QuerySeed(address, cluster):
                     self._seeds.ask(address, cluster)
+                    if self._loopback_problem and any(map(is_on_other_machine, self._resolver.endpoints(address))):
+                        self._log.throttled("warning", "node.on_loopback", {"reason": self._loopback_problem})
                 case LogEvent(name, fields, level):
                     self._log.change(level, name, fields)
                 case StopNode(reason, has_left):
