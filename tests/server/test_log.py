@@ -2,8 +2,6 @@
 
 import io
 import json
-import subprocess
-import sys
 from contextlib import redirect_stderr
 
 import pytest
@@ -88,33 +86,6 @@ def test_a_flood_of_changes_is_limited_to_one_per_second(seconds: int) -> None:
     assert len(log.lines) == CHANGES_MAX + seconds
 
 
-def script_output(script: str) -> list[str]:
-    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert done.stdout == ""
-    return done.stderr.splitlines()
-
-
-@pytest.mark.slow
-def test_dropped_lines_are_counted_in_the_next_written_line() -> None:
-    script = (
-        "import os\n"
-        "from zdynamo.config.options import LogSettings\n"
-        "from zdynamo.server.log import Log, configure\n"
-        "configure(LogSettings())\n"
-        "log, heard = Log('a'), os.dup(2)\n"
-        "reader, writer = os.pipe()\n"
-        "os.close(reader)\n"
-        "os.dup2(writer, 2)\n"
-        "for number in range(3): log.note('info', 'not.heard', {'number': number})\n"
-        "os.dup2(heard, 2)\n"
-        "for number in range(2): log.note('info', 'heard', {'number': number})\n"
-    )
-    lines = script_output(script)
-
-    logged = [json.loads(line) for line in lines if "not.heard" not in line]
-    assert [(each["number"], each.get("lost")) for each in logged] == [(0, 3), (1, None)]
-
-
 class ErrorOutput(io.StringIO):
     is_terminal = False
     is_broken = False
@@ -162,7 +133,7 @@ def test_the_format_depends_on_the_terminal_unless_it_is_set(output, log_format,
     assert output.getvalue().startswith("{") == is_json
 
 
-def test_the_count_of_lost_lines_appears_in_one_line(output):
+def test_logging_continues_after_a_failed_write(output):
     with redirect_stderr(output):
         configure(LogSettings())
     log = Log("a")
@@ -170,4 +141,4 @@ def test_the_count_of_lost_lines_appears_in_one_line(output):
     for output.is_broken in (True, True, False, False):
         log.note("info", "member.down", {})
 
-    assert [json.loads(line).get("lost") for line in output.getvalue().splitlines()] == [2, None]
+    assert len(output.getvalue().splitlines()) == 2

@@ -14,12 +14,14 @@ from zdynamo.gateway.tls import Certificate, Files
 from zdynamo.gateway.tokens import watch_expiry
 from zdynamo.security.tokens import own_credentials
 from zdynamo.system.processes import end_with_stdin, ending_signals, reduce_gc_frequency
+from zdynamo.system.stderr import queue_stderr
 
 GONE_S = 3.0  # A process that outlives its parent by this long exits without cleaning up.
 
 
 def run_event_loop(main: Coroutine[Any, Any, None]) -> None:
     """Run the main coroutine of the process. On a ConfigError, print the error and exit with status 1."""
+    queue_stderr()
     loops: Any = asyncio
     with contextlib.suppress(ImportError):  # uvloop is not available on every platform.
         import uvloop

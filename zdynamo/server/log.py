@@ -3,6 +3,7 @@
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import structlog
@@ -28,7 +29,7 @@ def configure(settings: LogSettings) -> None:
             renderer,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(LEVELS[settings.level]),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=structlog.WriteLoggerFactory(sys.stderr),
         cache_logger_on_first_use=True,
     )
 
@@ -62,17 +63,11 @@ class Log:
         self._log: Any = structlog.get_logger().bind(node=node)
         self._clock = clock
         self._limits: dict[str, RateLimit] = {}
-        self._lost = 0  # lines that could not be written
 
     def note(self, level: str, name: str, fields: dict[str, object]) -> None:
-        """Log an event. Lines that cannot be written are counted in the `lost` field of the next line."""
-        fields = with_former_event(name, fields)
-        try:
-            getattr(self._log, level)(name, **({**fields, "lost": self._lost} if self._lost else fields))
-        except (OSError, ValueError):  # ValueError: standard error is closed
-            self._lost += 1
-        else:
-            self._lost = 0
+        """Log an event. In a server process, `queue_stderr` keeps this from blocking, and counts lost lines."""
+        with suppress(OSError, ValueError):  # ValueError: standard error is closed
+            getattr(self._log, level)(name, **with_former_event(name, fields))
 
     def throttled(self, level: str, name: str, fields: dict[str, object]) -> None:
         """Log an event at most once per `REPEAT_S`. Use this for events that untrusted senders can trigger."""

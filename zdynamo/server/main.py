@@ -4,7 +4,7 @@ import os
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
 
 from zdynamo.compat.settings import raise_disk_free_min
@@ -19,6 +19,7 @@ from zdynamo.server.settings import sidecar_ports
 from zdynamo.server.supervisor import Program, Supervisor, listen, supervise
 from zdynamo.server.threads.router import NodeFailed
 from zdynamo.system.processes import FILE_LIMIT_REMEDY, files_max, raise_file_limit, reduce_gc_frequency
+from zdynamo.system.stderr import queue_stderr
 
 SWITCH_INTERVAL_S = 0.0005  # A short GIL switch interval, because the node's threads constantly wait for each other.
 FILES_MIN = 128  # File descriptors. A node in a three-node cluster uses 80 before any client connects.
@@ -35,6 +36,7 @@ def run_node(config: Config, wake: socket.socket, sidecars: Sidecars) -> int:
 
     Raises ConfigError, StoreDamaged or StoreFailed if the node cannot start.
     """
+    stderr = queue_stderr()
     configure(config.log)
     raise_file_limit()
     if files_max() < FILES_MIN:
@@ -62,9 +64,8 @@ def run_node(config: Config, wake: socket.socket, sidecars: Sidecars) -> int:
             for supervisor in supervisors:
                 supervisor.reap()
         except NodeFailed as failure:
-            with suppress(OSError, ValueError):
-                sys.stderr.write(f"zdynamo: {failure}\n")
-                sys.stderr.flush()
+            sys.stderr.write(f"zdynamo: {failure}\n")
+            stderr.finish()
             os._exit(0 if failure.has_left else 1)  # do not wait for threads that may never end
         log.note("info", "node.stopped", {})
     return 0

@@ -71,6 +71,7 @@ def gateway(
     from zdynamo.gateway.tls import certificate_files
     from zdynamo.security.tokens import OPEN, VARIABLE, own_credentials
     from zdynamo.server.log import configure
+    from zdynamo.system.stderr import queue_stderr
     from zdynamo.tracing.setup import check_installed
 
     if redis_port == port:
@@ -94,6 +95,7 @@ def gateway(
     if not (insecure or is_loopback(host) or (certificate and requires_tokens)):
         remedy = f"set ZDYNAMO_SECURITY_HTTP_CERTIFICATE and {VARIABLE}, or pass --insecure on a trusted network"
         raise typer.BadParameter(f"{host} is not a loopback address: {remedy}", param_hint="--host")
+    queue_stderr()
     configure(settings.log)
     raise_file_limit()
     seeds, served_by = tuple(settings.cluster.seeds), joined(host, port)
