@@ -17,10 +17,15 @@ from zdynamo.client.api.validation import check_ttl
 from zdynamo.config.options import BucketSettings
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import Refused
+from zdynamo.parsing.json_size import HUGE_BYTES
 from zdynamo.security.tokens import credentials_of, grant_of
 
 VALID = b'{"key": "refused", "value": 1}\n'
 MERGES = {"carts": "merge:zdynamo.merge:union", "broken": "merge:missing:function"}
+
+
+def huge_list():
+    return b"[%b0]" % (b"0.5," * (HUGE_BYTES // 4))
 
 
 @pytest.fixture(scope="module")
@@ -148,6 +153,9 @@ def test_load_reports_the_outcome_of_every_line(run, db):
         (["load"], lambda: b'{"id": 1, "name": 2}\n' * 20 + VALID, "unknown field `id`; loading stopped"),
         (["load", "--line-bytes-max=1KiB"], lambda: bytes(2000), "more than 1024 bytes"),
         (["put", "refused", "-"], lambda: bytes(INPUT_BYTES_MAX + 1), "standard input has more than"),
+        (["put", "refused", "-", "--as-json"], huge_list, "the value has more than"),
+        (["load"], lambda: b'{"key": "refused", "value": %b}' % huge_list(), "the value has more than"),
+        (["load"], lambda: b'{"key": "refused", "siblings": [{"value": %b}]}' % huge_list(), "the value has more than"),
         (["put", "refused", "v", "--ttl=36601d"], bytes, "at most 100 years"),
     ],
 )
@@ -156,6 +164,17 @@ def test_unusable_input_gets_one_line_and_stores_nothing(run, db, arguments, mak
 
     assert (refused.returncode > 0, cause in refused.stderr, refused.stderr.count("\n")) == (True, True, 1)
     assert not db.get("refused")
+
+
+@pytest.mark.slow
+def test_huge_json_is_accepted_if_the_value_to_store_is_small(run, db):
+    padded = f"[1,{' ' * (HUGE_BYTES // 2)}2]".encode("utf-16")
+    siblings = [{"value": "x" * HUGE_BYTES, "expires_ms": 1}, {"value": "live"}]
+
+    run("put", "padded", "-", "--as-json", stdin=padded)
+    run("load", stdin=json.dumps({"key": "partly expired", "siblings": siblings}).encode())
+
+    assert (db.get("padded").value, db.get("partly expired").value) == ([1, 2], b"live")
 
 
 def test_get_merges_siblings_if_the_buckets_function_can_be_imported(run, db):

@@ -18,6 +18,7 @@ from zdynamo.client.values import MSGPACK, check_nesting, decode_value, encode_v
 from zdynamo.console import CONTROL_CHARACTERS
 from zdynamo.errors import Malformed, Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.json_size import HUGE_BYTES, check_stored_size
 from zdynamo.parsing.text import BOMS
 from zdynamo.parsing.values import parse_choice, parse_conflict, parse_duration_ms
 from zdynamo.protocol.client import Found, SiblingValue
@@ -88,6 +89,21 @@ class AnyLine(Struct):
     settings: Raw = Raw()
 
 
+class RawSibling(Struct):
+    """A `LineSibling` whose value is not decoded."""
+
+    value: Raw
+    expires_ms: int = -1
+
+
+class RawLine(Struct):
+    """The fields of a `KeyLine` that can be large, as views of the line."""
+
+    value: Raw = Raw()
+    siblings: list[RawSibling] = []
+    element_expires_ms: list[int] = []
+
+
 class Stored(Struct):
     """A parsed line, with its values encoded for storage."""
 
@@ -120,6 +136,23 @@ def format_line(bucket: str, key: bytes, found: Found, element_expires_ms: Seque
 def escape_for_terminal(line: bytes) -> bytes:
     """Escape the control characters that JSON permits in strings. The line keeps its meaning."""
     return CONTROL_CHARACTERS.sub(lambda match: f"\\u{ord(match[0]):04x}", line.decode().rstrip("\n")).encode() + b"\n"
+
+
+def describe_oversized_line(line: bytes, value_bytes_max: int) -> str:
+    """Return an error if a line is huge and cannot be loaded, or else an empty string. No value is decoded."""
+    if len(line) <= HUGE_BYTES:
+        return ""
+    try:
+        given = msgspec.json.decode(line, type=RawLine, strict=False)
+        if given.element_expires_ms:  # The value is split into several updates.
+            return ""
+        now_ms = time.time_ns() // 1_000_000
+        unexpired = [each.value for each in given.siblings if not 0 < each.expires_ms <= now_ms]
+        for value in (given.value, *unexpired):
+            check_stored_size(memoryview(value), value_bytes_max)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        return str(error)
+    return ""
 
 
 def parse_line(line: bytes) -> Stored | BucketLine:

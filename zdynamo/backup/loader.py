@@ -11,11 +11,12 @@ from msgspec import Struct
 from msgspec.structs import asdict, replace
 
 from zdynamo.backup.convergent import replacing_updates
-from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, parse_line
+from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, describe_oversized_line, parse_line
 from zdynamo.backup.other_formats import START_BYTES, UNKNOWN_FORMAT, describe_format, starts_json_document
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
+from zdynamo.client.engine.flow.limits import DEFAULTS
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, decode_value, value_of
@@ -76,7 +77,8 @@ async def load_lines(
 ) -> None:
     """Apply numbered lines and report each, in order. If `throttle`, pause after each write for as long as it took."""
     buckets = {each.name: each for each in await client.buckets()}
-    batches = _batches(_stop_at_other_format(_parse(lines, bucket)))
+    limits = (await client.topology()).limits or DEFAULTS
+    batches = _batches(_stop_at_other_format(_parse(lines, bucket, limits.value_bytes_max)))
     while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
         if is_settings := batch[0].settings is not None:
@@ -93,7 +95,7 @@ async def load_lines(
             await asyncio.sleep(time.monotonic() - started)
 
 
-def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
+def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, value_bytes_max: int) -> Iterator[Line]:
     """Parse each line. Input that cannot be read or loaded any further ends with one failed line."""
     number = 0
     try:
@@ -101,6 +103,9 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str) -> Iterator[Line]:
             if index == 0 and starts_json_document(text):
                 yield Line(number, error=describe_format(text))
                 return
+            if problem := describe_oversized_line(text, value_bytes_max):
+                yield Line(number, error=describe_format(text[:START_BYTES]) or problem)
+                continue
             try:
                 parsed = parse_line(text)
             except ValueError as error:

@@ -49,6 +49,8 @@ def describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
         return one_line(error), USAGE if isinstance(error, WrongUsage) else FAILED
     if isinstance(error, ModuleNotFoundError) and error.name == "rocksdict":
         return NO_ROCKSDB, FAILED
+    if isinstance(error, MemoryError):
+        return "out of memory: use smaller values, or give this command more memory", FAILED
     if isinstance(error, OSError):
         where = f"{error.filename}: " if error.filename else ""
         return f"{where}{error.strerror or one_line(error)}", FAILED

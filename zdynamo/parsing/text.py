@@ -79,16 +79,16 @@ def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, byt
     Raises:
         ValueError: A line is too long, or the encoding is invalid. The rest of the stream is not read.
     """
-    number, parts, size = 1, [], 0
+    number, pending, size = 1, BytesIO(), 0
     for chunk in chain(_convert_cr(stream_utf8(read_chunks(stream))), [b"\n"]):
         for part in BytesIO(chunk):
-            parts.append(part)
+            pending.write(part.removesuffix(b"\n"))  # Stripping it later would copy a long line.
             size += len(part)
             if size > line_bytes_max + len(b"\r\n"):
                 raise ValueError(f"line {number} has more than {line_bytes_max} bytes")
             if part.endswith(b"\n"):
-                line = b"".join(parts).rstrip(b"\r\n").removeprefix(codecs.BOM_UTF8)  # Files may be concatenated.
-                parts, size = [], 0
+                line = pending.getvalue().rstrip(b"\r").removeprefix(codecs.BOM_UTF8)  # Files may be concatenated.
+                pending, size = BytesIO(), 0
                 if line and not line.isspace():
                     yield number, line
                 number += 1

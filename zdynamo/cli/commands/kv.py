@@ -1,5 +1,6 @@
 """The commands `put`, `get`, `delete`, `touch` and `expire`."""
 
+import json
 import os
 import shlex
 import sys
@@ -26,6 +27,7 @@ from zdynamo.cli.outcomes import exit_if_unknown, exit_if_unknown_in
 from zdynamo.console import FAILED, NOT_FOUND, note, show_json, show_value
 from zdynamo.errors import ConditionFailed, Refused, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.json_size import HUGE_BYTES, check_stored_size
 from zdynamo.parsing.text import join_chunks, read_chunks
 
 INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
@@ -110,7 +112,10 @@ def put(
     ttl_ms = parse_ttl_ms(ttl)
     read_context = _parse_context(context, "--context", "omit --context to write unconditionally")
     expected = _parse_context(if_context, "--if-context", "use --if-absent for a key without a value")
-    stored = _parse_structured(read_value(value)) if value_is_json else read_value(value)
+    raw = read_value(value)
+    if value_is_json and isinstance(raw, bytes) and len(raw) > HUGE_BYTES:
+        _refuse_oversized_json(raw, nodes, timeout_ms)
+    stored = _parse_structured(raw) if value_is_json else raw
     try:
         with connect(nodes, timeout_ms) as client:
             if if_version is None:
@@ -371,6 +376,19 @@ def read_value(argument: str) -> str | bytes:
         return join_chunks(read_chunks(standard_input("VALUE")), INPUT_BYTES_MAX)
     except ValueError as error:
         raise Refused(f"standard input has {error}: split the value, or store it elsewhere") from None
+
+
+def _refuse_oversized_json(raw: bytes, nodes: NodesOption, timeout_ms: int) -> None:
+    """Raise Refused if the size of the undecoded JSON shows that the cluster cannot store it."""
+    from zdynamo.client.engine.flow.limits import DEFAULTS
+
+    with connect(nodes, timeout_ms) as client:
+        limits = client.topology().limits or DEFAULTS
+    as_utf8 = raw.decode(json.detect_encoding(raw), errors="replace").encode()
+    try:
+        check_stored_size(as_utf8, limits.value_bytes_max)
+    except ValueError as error:
+        raise Refused(str(error)) from None
 
 
 def _parse_structured(raw: str | bytes) -> object:
