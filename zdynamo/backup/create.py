@@ -280,7 +280,8 @@ class _BackupWriter:
             try:
                 target.hardlink_to(candidate)
             except OSError:  # The file system may not support hard links.
-                shutil.copy2(candidate, target)
+                shutil.copyfile(candidate, target)
+                _copy_file_time(file, target)
             self._done += file.size
             self._progress(completed=self._done)
             return previous
@@ -306,9 +307,15 @@ class _BackupWriter:
                     await asyncio.sleep(PAUSE_FACTOR * (time.monotonic() - started))
             opened.flush()
             await asyncio.to_thread(os.fsync, opened.fileno())
-        os.utime(draft, ns=(file.modified_ns, file.modified_ns))
+        _copy_file_time(file, draft)
         rename(draft, target)
         return BackedUpFile(file.size, digest.hexdigest())
+
+
+def _copy_file_time(file: CheckpointFile, copy: Path) -> None:
+    """Set the time by which the next backup recognizes a copy. If that fails, it downloads the file again."""
+    with suppress(OSError):
+        os.utime(copy, ns=(file.modified_ns, file.modified_ns))
 
 
 def _identity(file: CheckpointFile) -> tuple[str, int, int]:

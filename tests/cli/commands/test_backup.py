@@ -390,3 +390,19 @@ def test_a_check_names_a_file_that_is_missing_from_the_backup(backup):
     refused = run("restore", "backups", "--check")
 
     assert (refused.returncode, f"{table} is damaged" in refused.stderr) == (1, True)
+
+
+def test_a_backup_succeeds_where_file_times_and_modes_cannot_be_set(client, monkeypatch):
+    def refuse(*_, **__):
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
+
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    create_backup()
+    client.put("another key", "value")
+    for function in ("os.utime", "os.chmod", "pathlib.Path.hardlink_to"):
+        monkeypatch.setattr(function, refuse)
+
+    second = json.loads(run("backup", "backups", "--keep=1", "--full-speed", "--json").stdout)
+
+    assert 0 < second["copied"] < second["bytes"]
+    assert run("restore", "backups", "--check").stdout.startswith(f"{second['backup']} is intact")
