@@ -11,7 +11,15 @@ import zmq
 from msgspec.structs import replace
 
 from zdynamo.errors import Refused, Unreachable
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster, Topology
+from zdynamo.protocol.client import (
+    ClientAnswer,
+    ClientRequest,
+    DescribeCluster,
+    DescribeNode,
+    NodeDescription,
+    Topology,
+)
+from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.protocol.codec import decode_answers, encode
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import Credential, own_credentials
@@ -25,6 +33,15 @@ Answer = TypeVar("Answer", bound=ClientAnswer)
 def topology_of(address: str, deadline_ms: int) -> Topology:
     """Fetch the topology from the node at `address`, or raise Unreachable or Refused."""
     return ask(address, lambda request: DescribeCluster(request, ""), Topology, deadline_ms)
+
+
+def is_running(member: MemberRecord, cluster: str, deadline_ms: int) -> bool:
+    """Return True if the member itself responds. Another node or a restored cluster may have its address."""
+    try:
+        node = ask(member.addresses.client, lambda request: DescribeNode(request, ""), NodeDescription, deadline_ms)
+    except (Unreachable, Refused):
+        return False
+    return (node.cluster, node.id) == (cluster, member.id)
 
 
 def ask(address: str, build_request: Callable[[bytes], ClientRequest], kind: type[Answer], deadline_ms: int) -> Answer:

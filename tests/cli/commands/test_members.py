@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from support.cli import Typed, zdynamo
 from support.clusters import eventually
 from support.ipc_cluster import IpcCluster, ipc_cluster
@@ -288,6 +289,37 @@ def test_a_refused_change_sends_no_request(scripted, down, line, typed, code, me
 
     assert (done.returncode, changes(cluster)) == (code, set())
     assert message in done.stderr
+
+
+@pytest.mark.parametrize(
+    ("down", "running", "arguments", "subject"),
+    [
+        ("bc", "bc", "b c --force", "b and c are"),
+        ("bc", "bc", "--zone east", "b and c are"),
+        ("bc", "b", "c --force", "b is"),
+        ("c", "c", "c", "c is"),
+    ],
+)
+def test_nothing_is_removed_if_a_member_is_only_cut_off(scripted, down, running, arguments, subject):
+    seen = zoned_snapshot(down=down, west="a", east="bc")
+    seen.descriptions.update({id: description(id) for id in running})
+    cluster = scripted(seen)
+
+    done = cluster.run(f"remove {arguments} --yes")
+
+    assert (done.returncode, changes(cluster)) == (1, set())
+    assert f"{subject} running, but cut off from a:client" in done.stderr
+    assert "--force" not in done.stderr
+
+
+@pytest.mark.parametrize("identity", [{"id": "z"}, {"cluster": "restored"}])
+def test_a_lost_member_is_removed_although_another_node_has_its_address(scripted, identity):
+    before = zoned_snapshot(down="bc", east="abc")
+    before.descriptions["c"] = replace(description("c"), **identity)
+
+    done = changing(scripted, before, without(before, "c")).run("remove c --force --yes")
+
+    assert (done.returncode, done.stdout) == (0, "c was removed\n")
 
 
 def test_a_refusal_by_the_node_is_the_error_of_the_command(scripted):

@@ -4,6 +4,7 @@ import shlex
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from itertools import compress
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -152,6 +153,8 @@ def remove(
         members = find_members(names, zones, topology)
         ids, removed = {member.record.id for member in members}, with_verb(members, "was removed", "were removed")
         violations = removal_violations(ids, snapshot) if all(member.state == "down" for member in members) else []
+        # Without --force, a majority confirms the removal. With it, the removal relies on every report of a failure.
+        _check_down(snapshot.members if violations else members, topology, timeout_ms)
         if violations:
             if not force:
                 raise Refused(
@@ -180,6 +183,20 @@ def remove(
                     client, lambda latest: _are_removed(ids, latest), f"removing {member_names(members)}", timeout_ms
                 )
     _show("was removed", members, topology, as_json=as_json)
+
+
+def _check_down(members: Sequence[MemberView], topology: Topology, timeout_ms: int) -> None:
+    """Raise Refused if a member that is reported as down responds. The reporting node may be cut off from it."""
+    from zdynamo.admin.rpc import is_running
+
+    down = [member for member in members if member.state == "down"]
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
+        responses = pool.map(lambda member: is_running(member.record, topology.cluster, timeout_ms), down)
+    if running := list(compress(down, responses)):
+        raise Refused(
+            f"nothing was removed, because {with_verb(running, 'is', 'are')} running, but cut off from "
+            f"{responder_address(topology)}: repair the network, or stop the nodes on the side that you want to give up"
+        )
 
 
 def _data_loss_warning(members: Sequence[MemberView], snapshot: ClusterSnapshot) -> str:
