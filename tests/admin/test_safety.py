@@ -54,6 +54,25 @@ def test_a_recovering_owner_does_not_count_for_reads() -> None:
         assert find_violations("stop", {"c"}, seen) == []
 
 
+def test_after_a_loss_only_the_nodes_that_started_empty_may_stop_and_only_one_at_a_time() -> None:
+    seen = snapshot(NODES[0], *(description(id, partitions__emptied=16) for id in "bc"))
+
+    assert [nodes for nodes in ("a", "b", "c", "bc") if not reasons("stop", nodes, seen)] == ["b", "c"]
+    assert removal_violations({"a"}, seen) == [SafetyViolation("no other owner is up and has all its data", ALL)]
+
+
+def test_a_node_that_started_empty_waits_for_the_recovery_of_a_reattached_disk() -> None:
+    seen = snapshot(NODES[0], description("b", partitions__recovering=3), description("c", partitions__emptied=16))
+
+    assert reasons("stop", "c", seen) == ["reads need 2 owners that are up and have all their data"]
+
+
+def test_nodes_that_lost_their_votes_may_stop_if_the_majority_is_already_lost() -> None:
+    seen = voting_snapshot(NODES[0], *(replace(each, not_voting=(3,)) for each in NODES[1:]))
+
+    assert [reasons("stop", node, seen) for node in "abc"] == [[NO_VOTING_MAJORITY], [], []]
+
+
 def test_a_bucket_that_needs_all_owners_is_named() -> None:
     topology = replace(WHOLE.topology, buckets=(Bucket("carts", w=3),))
 

@@ -8,6 +8,7 @@ from msgspec import Struct
 from zdynamo.admin.ownership import partitions_below_quorum
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.admin.member_changes import refusal_reason
+from zdynamo.core.membership.restored import has_all_data
 from zdynamo.core.ring.machines import hosts_of
 from zdynamo.errors import Refused
 from zdynamo.protocol.client import ChangeMember, Topology
@@ -31,7 +32,13 @@ def find_violations(action: Action, nodes: Set[NodeId], snapshot: ClusterSnapsho
     topology = snapshot.topology
     readers, others = topology.owners, topology.layout.other_owners
     up = _up_without(nodes, snapshot)
-    up_to_date = up - _stale_nodes(snapshot)
+    reported = [snapshot.descriptions.get(node) for node in nodes]
+    # Nodes that lost their data must stop to get their disks back, so the effects of that loss do not prevent it.
+    are_emptied = action == "stop" and all(each and each.counters.get("partitions.emptied") for each in reported)
+    up_to_date = up - _stale_nodes(snapshot, ignore_emptied=are_emptied)
+    without_majority = {*snapshot.missing_majorities(without=snapshot.descriptions.keys() - up).partitions}
+    if action == "stop" and all(each and each.not_voting for each in reported):
+        without_majority -= {*snapshot.missing_majorities().incomplete}
     (r, for_reads), (w, for_writes) = _quorums(snapshot)
     found = [
         (
@@ -42,7 +49,7 @@ def find_violations(action: Action, nodes: Set[NodeId], snapshot: ClusterSnapsho
             f"reads{for_reads} need {r} owners that are up and have all their data",
             {*partitions_below_quorum(readers, up_to_date, r)},
         ),
-        (NO_VOTING_MAJORITY, {*snapshot.missing_majorities(without=snapshot.descriptions.keys() - up).partitions}),
+        (NO_VOTING_MAJORITY, without_majority),
     ]
     needed = [SafetyViolation(reason, sorted(partitions)) for reason, partitions in found if partitions]
     blocked = {each for each, its in snapshot.descriptions.items() if its.counters.get("buckets.blocked")}
@@ -93,11 +100,12 @@ def _up_without(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> set[NodeId]:
     return snapshot.alive.intersection(snapshot.descriptions).difference(nodes)
 
 
-def _stale_nodes(snapshot: ClusterSnapshot) -> set[NodeId]:
-    """Return the nodes that may lack writes: they are recovering lost data, or other nodes hold hints for them."""
+def _stale_nodes(snapshot: ClusterSnapshot, *, ignore_emptied: bool = False) -> set[NodeId]:
+    """Return the nodes that may lack writes: they have lost data, or other nodes hold hints for them."""
     reported = snapshot.descriptions
-    recovering = {node for node, each in reported.items() if each.counters.get("partitions.recovering", 0)}
-    return recovering | {hints.target for each in reported.values() for hints in each.hints if hints.count}
+    ignored = {"partitions.emptied": 0} if ignore_emptied else {}
+    incomplete = {node for node, each in reported.items() if not has_all_data(each.counters | ignored)}
+    return incomplete | {hints.target for each in reported.values() for hints in each.hints if hints.count}
 
 
 def _quorums(snapshot: ClusterSnapshot) -> tuple[tuple[int, str], tuple[int, str]]:

@@ -16,6 +16,7 @@ from typing import Any, Literal
 import msgspec
 from filelock import FileLock, Timeout
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo import __version__
 from zdynamo.backup.manifest import (
@@ -36,12 +37,14 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.core.membership.restored import (
     BackedUpCluster,
     backed_up,
+    has_all_data,
     is_outdated,
     lacks_voters,
     live_members,
     missing_members,
     with_checkpoints,
 )
+from zdynamo.core.store import OWN_KEYS
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
@@ -65,6 +68,11 @@ ATTEMPTS_MAX = 3  # An attempt fails if the layout changes or a node restarts.
 NO_VOTING_MAJORITY = (
     "the backup could miss writes to linearizable buckets, because some partitions have no voting majority: "
     "see zdynamo status, or pass --partial"
+)
+WAIT = "wait until those nodes are up and have recovered, or pass --partial"
+REATTACH = (
+    "reattach the disks of the nodes that started empty, or pass --partial; if you accept the loss, move the earlier "
+    "backups to another directory, and pass --partial while zdynamo status reports the empty start (24 hours)"
 )
 
 Files = tuple[CheckpointFile, ...]
@@ -130,12 +138,42 @@ def _prune(folder: Path, created: BackupResult, keep: int | None) -> None:
         shutil.rmtree(unfinished)
     if keep is None or created.manifest.partial:
         return
-    cluster = created.manifest.cluster.id
-    older = [path for path, manifest in backups_in(folder) if manifest.cluster.id == cluster and not manifest.partial]
+    older = [path for path, _ in _complete_backups(folder, created.manifest.cluster.id)]
     for path in [path for path in older if path != created.path and not path.is_symlink()][keep - 1 :]:
         expired = path.with_name(path.name + UNFINISHED)
         rename_durably(path, expired)  # A partly deleted backup must not look complete.
         shutil.rmtree(expired)
+
+
+def _complete_backups(folder: Path, cluster: str) -> list[tuple[Path, Manifest]]:
+    """Return the complete backups of a cluster, newest first."""
+    return [(path, each) for path, each in backups_in(folder) if each.cluster.id == cluster and not each.partial]
+
+
+def _find_regression(folder: Path, cluster: BackedUpCluster, emptied_at_ms: Mapping[NodeId, int]) -> str:
+    """Return the cause and remedy if a new backup may lack writes of the last complete one, or an empty string.
+
+    A node reports an empty start for only a day, but its store records `emptied_at_ms` until its disk returns.
+    """
+    for path, previous in _complete_backups(folder, cluster.id)[:1]:
+        accepted_ms = _latest_loss_ms(path, previous) if any(emptied_at_ms.values()) else 0
+        if emptied := sorted(node.name for node in cluster.members if emptied_at_ms.get(node.id, 0) > accepted_ms):
+            return f"the backup could miss keys that {', '.join(emptied)} lost after {path}: {REATTACH}"
+        if cluster.layout.number < previous.cluster.layout.number:
+            return (
+                f"the nodes have an older layout than {path}, so they may be cut off: use another --node, or pass "
+                "--partial; if you rolled the cluster back, move the earlier backups to another directory"
+            )
+    return ""
+
+
+def _latest_loss_ms(backup: Path, manifest: Manifest) -> int:
+    """Return the time of the latest loss that any readable store of a backup has recorded, or 0."""
+    states = []
+    for node, files in manifest.files.items():
+        with suppress(StoreDamaged, OSError):
+            states += verify_checkpoint(backup / node, files, backup.parent, start=OWN_KEYS)
+    return max((each.loss_at_ms for each in states), default=0)
 
 
 class _BackupWriter:
@@ -173,7 +211,11 @@ class _BackupWriter:
             cluster=cluster,
             files=dict(zip((node.id for node in nodes), copied, strict=True)),
         )
-        await self._verify(draft, manifest)
+        emptied_at_ms = await self._verify(draft, manifest)
+        if regression := await asyncio.to_thread(_find_regression, self._folder, cluster, emptied_at_ms):
+            if not allow_partial:
+                raise BackupError(regression)
+            manifest = replace(manifest, format=manifest_format(cluster, partial=True), partial=True)
         (draft / MANIFEST_NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))
         for progress in draft.glob(f"*{PROGRESS}"):
             progress.unlink()
@@ -181,12 +223,16 @@ class _BackupWriter:
         rename_durably(draft, path)
         return BackupResult(path, manifest, self._copied)
 
-    async def _verify(self, draft: Path, manifest: Manifest) -> None:
-        """Read every copied store. File digests cannot reveal damage that was already on the node's disk."""
+    async def _verify(self, draft: Path, manifest: Manifest) -> dict[NodeId, int]:
+        """Read every copied store. File digests cannot reveal damage that was already on the node's disk.
+
+        Return for each node the time at which it failed to recover all writes after an empty start, or 0.
+        """
+        emptied_at_ms = {}
         self._progress(description="verifying", completed=0)
         for node in manifest.nodes:
             try:
-                await asyncio.to_thread(verify_checkpoint, draft / node.id, manifest.files[node.id], draft)
+                states = await asyncio.to_thread(verify_checkpoint, draft / node.id, manifest.files[node.id], draft)
             except StoreDamaged as error:
                 for copy in self._folder.glob(f"*{UNFINISHED}/{node.id}"):  # The next backup must not reuse these.
                     shutil.rmtree(copy)
@@ -197,6 +243,8 @@ class _BackupWriter:
                     "its store; earlier backups are unchanged"
                 ) from None
             self._progress(advance=manifest.size_of([node]))
+            emptied_at_ms[node.id] = max((each.emptied_at_ms for each in states), default=0)
+        return emptied_at_ms
 
     async def _checkpoints(self, allow_partial: bool) -> tuple[BackedUpCluster, list[MemberRecord], list[Files], bool]:
         """Create mutually consistent checkpoints on all live members that may store data.
@@ -213,12 +261,10 @@ class _BackupWriter:
                 raise BackupError("every node that stores data is down: start at least one")
             statuses = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in nodes))
             w = min([each.statistics.w for each in statuses] + [bucket.w for bucket in topology.buckets if bucket.w])
-            recovered = {each.id for each in statuses if not each.counters.get("partitions.recovering", 0)}
+            recovered = {each.id for each in statuses if has_all_data(each.counters)}
             if (missing := missing_members(topology, recovered, w)) and not allow_partial:
-                raise BackupError(
-                    f"the backup could miss keys stored on {', '.join(missing)}: "
-                    "wait until those nodes are up and have recovered, or pass --partial"
-                )
+                remedy = REATTACH if any(each.counters.get("partitions.emptied") for each in statuses) else WAIT
+                raise BackupError(f"the backup could miss keys stored on {', '.join(missing)}: {remedy}")
             if lacks_voters(topology.layout, {each.id: each for each in statuses}) and not allow_partial:
                 raise BackupError(NO_VOTING_MAJORITY)
             try:

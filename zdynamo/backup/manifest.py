@@ -46,7 +46,7 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     made_at: str  # ISO 8601, UTC, to the microsecond
     cluster: BackedUpCluster
     files: dict[NodeId, dict[str, BackedUpFile]]  # Only members that were backed up.
-    partial: bool = False  # True if acknowledged writes may be missing, because too many members were unavailable.
+    partial: bool = False  # True if acknowledged writes may be missing, because members were down or had lost data.
 
     @cached_property
     def nodes(self) -> list[MemberRecord]:

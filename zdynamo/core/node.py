@@ -167,7 +167,7 @@ class Node:
             self._step, replica, self._pending, buckets, self.limits, throttle, self.timers, self.counters,
             self._peer_timeouts, self._response_times, self._handshakes.is_complete,
         )  # fmt: skip
-        losses = Losses(context)
+        self.losses = losses = Losses(context)
         self._stale_registers = StaleRegisters(context)
         cleanup = PartitionCleanup(context, losses)
         transfers = PartitionTransfers(context, self._startup, losses, followers=(self._stale_registers, cleanup))

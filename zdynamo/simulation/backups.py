@@ -15,6 +15,7 @@ from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.membership.restored import (
     BackedUpCluster,
     backed_up,
+    has_all_data,
     is_outdated,
     lacks_voters,
     live_members,
@@ -155,8 +156,7 @@ class SimulatedBackup:
 
 
 def _is_recovered(node: SimulatedNode) -> bool:
-    """Return True if the node has no partition whose records it is still fetching from other replicas."""
-    return not node.node.counters.get("partitions.recovering", 0)
+    return has_all_data(node.node.counters | node.node.losses.statistics())
 
 
 def _bucket_settings(simulation: Simulation) -> tuple[Bucket, ...]:

@@ -6,8 +6,11 @@ from collections.abc import Collection
 from contextlib import closing
 from pathlib import Path
 
+from msgspec import msgpack
 from rocksdict import Options
 
+from zdynamo.core.replica.partitions import KEY as PARTITION_KEY
+from zdynamo.core.replica.partitions import SavedPartition
 from zdynamo.errors import StoreDamaged
 from zdynamo.storage.rocksdb_directory import is_environment_error, open_rocksdb, table_options
 from zdynamo.system.platforms import IS_WINDOWS
@@ -16,11 +19,19 @@ OPEN_FILES_MAX = 64
 REWRITTEN_FILE = "rocksdict-config.json"  # rocksdict rewrites this file even when it opens a store read-only.
 
 
-def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -> None:
+def verify_checkpoint(
+    checkpoint: Path, files: Collection[str], scratch: Path, *, start: bytes = b""
+) -> list[SavedPartition]:
     """Open these files of a checkpoint and read every record, so that RocksDB verifies its block checksums.
 
     The files may be hard-linked between backups or on read-only media, so they are opened through a temporary
     directory of links. It is created in `scratch` if the system has no writable temporary directory.
+
+    Args:
+        start: Skip the records before this storage key.
+
+    Returns:
+        The saved states of the store's partitions.
 
     Raises:
         StoreDamaged: The checkpoint is damaged. The message contains only the cause.
@@ -35,13 +46,14 @@ def verify_checkpoint(checkpoint: Path, files: Collection[str], scratch: Path) -
             else:
                 _link(checkpoint.absolute() / name, Path(links, name))
         try:
-            listed = _scan(links)
+            listed, states = _scan(links, start)
         except Exception as error:  # rocksdict raises nothing narrower.
             cause = " ".join(str(error).replace(f"{links}/", "").split())
             raise (OSError if is_environment_error(cause) else StoreDamaged)(cause) from None
     # A checkpoint contains only live tables. RocksDB accepts a truncated MANIFEST, and ignores the tables it lacks.
     if unlisted := {name for name in files if name.endswith(".sst")} - listed:
         raise StoreDamaged(f"its MANIFEST does not list {min(unlisted)}")
+    return states
 
 
 def _link(source: Path, link: Path) -> None:
@@ -60,16 +72,22 @@ def _temporary_directory(fallback: Path) -> Path:
         return fallback
 
 
-def _scan(directory: str) -> set[str]:
-    """Iterate over the whole store, and return the names of its table files."""
+def _scan(directory: str, start: bytes) -> tuple[set[str], list[SavedPartition]]:
+    """Iterate over the store from `start`, and return the names of its table files and the states of its partitions."""
     options = Options(raw_mode=True)
     options.create_if_missing(False)
     options.set_max_open_files(OPEN_FILES_MAX)
     options.set_block_based_table_factory(table_options())  # With the default options, filters would not be read.
     with closing(open_rocksdb(Path(directory), options, read_only=True)) as database:
         records = database.iter()
-        records.seek_to_first()
+        records.seek(start)
         while records.valid():
             records.next()
         records.status()
-        return {Path(file["name"]).name for file in database.live_files()}
+        states = []
+        records.seek(PARTITION_KEY)
+        while records.valid() and records.key().startswith(PARTITION_KEY):
+            states.append(msgpack.decode(records.value(), type=SavedPartition))
+            records.next()
+        records.status()
+        return {Path(file["name"]).name for file in database.live_files()}, states

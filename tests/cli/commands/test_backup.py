@@ -4,8 +4,10 @@ import errno
 import json
 import os
 import shutil
+from contextlib import closing, contextmanager
 from pathlib import Path
 
+import msgspec
 import pytest
 from filelock import FileLock
 from harness.sample_data import address, wait_until
@@ -16,11 +18,13 @@ from support.scripted_members import ANY_ID, with_topology
 from support.snapshots import description, snapshot, voting_snapshot
 
 from zdynamo import Client
-from zdynamo.backup.manifest import UNFINISHED, digest_of
+from zdynamo.backup.manifest import UNFINISHED, digest_of, read_manifest
 from zdynamo.core.membership.restored import backed_up
+from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.ring.layout import amended
 from zdynamo.protocol.client import Checkpoint, CheckpointFile, CheckpointPart, CheckpointStepped, ReadCheckpoint
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.storage.rocksdb import RocksStore
 
 CONFIG = """
 node = {name = "a", host = "ipc://a", data = "a"}
@@ -42,9 +46,8 @@ def working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.fixture
-def client():
-    """A client of a single node that stores one key."""
+@contextmanager
+def running_node():
     Path("a.toml").write_text(CONFIG)
     server = open_node("a")
     server.start()
@@ -54,6 +57,13 @@ def client():
             yield client
     finally:
         server.stop()
+
+
+@pytest.fixture
+def client():
+    """A client of a single node that stores one key."""
+    with running_node() as client:
+        yield client
 
 
 @pytest.fixture
@@ -266,6 +276,10 @@ def test_a_check_explains_what_is_missing(backup, arguments, message):
             "could miss keys stored on b, c",
         ),
         (
+            snapshot(description("a"), *(description(id, partitions__emptied=1) for id in "bc")),
+            "could miss keys stored on b, c: reattach the disks",
+        ),
+        (
             voting_snapshot(description("a"), *(replace(description(id), not_voting=(1,)) for id in "bc")),
             "some partitions have no voting majority",
         ),
@@ -406,3 +420,41 @@ def test_a_backup_succeeds_where_file_times_and_modes_cannot_be_set(client, monk
 
     assert 0 < second["copied"] < second["bytes"]
     assert run("restore", "backups", "--check").stdout.startswith(f"{second['backup']} is intact")
+
+
+def record_empty_start(at_ms):
+    with closing(RocksStore(Path("a/store"), durability="always", disk_free_min=0)) as store:
+        partition = Partitions(store)[3]
+        partition.record_loss(at_ms, is_unshared=False)
+        partition.mark_emptied(at_ms)
+        store.commit()
+
+
+def test_a_backup_long_after_an_empty_start_is_partial_until_the_loss_is_accepted(monkeypatch):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    with running_node():
+        good = create_backup()
+    record_empty_start(at_ms=1)
+
+    with running_node():
+        refused = run("backup", "backups", "--keep=1", "--full-speed")
+        partial = run("backup", "backups", "--keep=1", "--full-speed", "--partial", "--json")
+        restored = run("restore", "backups")
+        good.rename("before-the-loss")
+        first, second = create_backup(), create_backup()
+
+    assert (refused.returncode, "if you accept the loss, move the earlier backups" in refused.stderr) == (1, True)
+    assert json.loads(partial.stdout)["partial"]
+    assert (restored.returncode, f"{good} for the newest complete backup" in restored.stderr) == (1, True)
+    assert (first.exists(), second.exists()) == (False, True)
+
+
+def test_a_node_that_missed_a_layout_does_not_replace_a_backup_of_that_layout(client, monkeypatch):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    good, manifest = read_manifest(create_backup())
+    later = replace(manifest.cluster, layout=amended(manifest.cluster.layout, (), ()))
+    (good / "manifest.json").write_bytes(msgspec.json.encode(replace(manifest, cluster=later)))
+
+    refused = run("backup", "backups", "--keep=1", "--full-speed")
+
+    assert (refused.returncode, "older layout" in refused.stderr, good.exists()) == (1, True, True)

@@ -1,5 +1,6 @@
 """Follow docs/operations/reattach-disks.md on real nodes."""
 
+import json
 import re
 import shlex
 from functools import partial
@@ -12,17 +13,28 @@ from support.deadlines import SETUP_MS
 from support.processes import all_own, terminate
 
 from zdynamo import Client
+from zdynamo.server.clock import SHIFT, TEST_CLOCK
 
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "reattach-disks.md").read_text()
 RESTORE, RECOVER = re.findall(r"^    zdynamo (.+)$", PAGE, re.MULTILINE)
+DAY_MS = 86_400_000
 VALUES = {f"key-{number}": number for number in range(40)}
 
 
 def run(command):
     result = as_text(zdynamo(*shlex.split(command)))
     assert result.returncode == 0, result.stderr
+    return result.stdout
+
+
+def back_up(folder, node, flags=""):
+    return json.loads(run(f"backup {folder} --keep=1 --full-speed --json --node={node.address} {flags}"))
+
+
+def is_safe_to_stop(node):
+    return zdynamo("safe", "stop", node.name, f"--node={node.address}").returncode == 0
 
 
 def counter(node, name):
@@ -47,7 +59,8 @@ def test_all_keys_return_when_volumes_and_a_backup_return_one_at_a_time(nodes, t
         db.create_bucket("stock", consistency="linearizable")
         for bucket in ("default", "stock"):
             db.put_many(VALUES, bucket=bucket)
-    run(f"backup {tmp_path / 'backups'} --full-speed --node={survivor.address}")
+    backups = tmp_path / "backups"
+    good = back_up(backups, survivor)["backup"]
 
     for node in victims:
         terminate(node)
@@ -61,12 +74,15 @@ def test_all_keys_return_when_volumes_and_a_backup_return_one_at_a_time(nodes, t
         db.put_many(VALUES, bucket="meanwhile")
         db.put_many(VALUES, bucket="sessions", ttl_ms=1)
     wait_until(lambda: sum(counter(node, "tombstones.reaped") or 0 for node in (survivor, *victims)) >= 3 * len(VALUES))
+    assert back_up(backups, survivor, "--partial")["partial"]
+    assert not is_safe_to_stop(survivor)
 
     for node in victims:
+        wait_until(partial(is_safe_to_stop, node))
         terminate(node)
         node.data.rename(f"{node.data}.empty")
         if node.name == "db2":
-            run(RESTORE.replace("/backups", str(tmp_path / "backups")).replace("/var/lib/zdynamo", str(node.data)))
+            run(re.sub(r"/backups/\S+", good, RESTORE).replace("/var/lib/zdynamo", str(node.data)))
         else:
             Path(f"{node.data}.volume").rename(node.data)
         node.log.write_text("")
@@ -76,6 +92,48 @@ def test_all_keys_return_when_volumes_and_a_backup_return_one_at_a_time(nodes, t
 
     assert all(counter(node, "partitions.quarantined") for node in victims)
     assert "started empty" not in status()
+    assert not back_up(backups, survivor)["partial"]
     with connect() as db:
         for bucket in ("default", "stock", "meanwhile"):
             assert {key: db.get(key, bucket=bucket).value for key in VALUES} == VALUES
+
+
+def test_only_a_loss_makes_backups_partial_and_it_does_so_until_the_disks_return(nodes, tmp_path, monkeypatch):
+    def restart(*stopped, keep_as, mount=""):
+        for node in stopped:
+            terminate(node)
+            node.data.rename(f"{node.data}.{keep_as}")
+            if mount:
+                Path(f"{node.data}.{mount}").rename(node.data)
+            node.log.write_text("")
+        started = [nodes.restart(node, seed) for node in stopped]
+        wait_until(lambda: all(map(has_settled, started)))
+        return started
+
+    backups, clock = tmp_path / "backups", tmp_path / "clock"
+    clock.write_bytes(SHIFT.pack(0))
+    monkeypatch.setenv(TEST_CLOCK, str(clock))
+    monkeypatch.setenv("ZDYNAMO_CLUSTER_PARTITIONS", "4")
+    survivor = nodes.start("db1", 0, "--found")
+    seed = f"--seed={survivor.address}"
+    wait_until(lambda: all_own([survivor]))
+    assert not back_up(backups, survivor)["partial"]
+    victims = [nodes.start(f"db{place + 1}", place, seed) for place in (1, 2)]
+    wait_until(lambda: all_own([survivor, *victims]))
+    assert not back_up(backups, survivor)["partial"]
+    victims[:1] = restart(victims[0], keep_as="replaced")
+    good = Path(back_up(backups, survivor)["backup"])
+
+    victims = restart(*victims, keep_as="volume")
+    assert all(counter(node, "partitions.emptied") for node in victims)
+    with clock.open("r+b") as file:
+        file.write(SHIFT.pack(3 * DAY_MS))
+    wait_until(lambda: all(counter(node, "partitions.emptied") == 0 for node in victims))
+    assert back_up(backups, survivor, "--partial")["partial"]
+    assert good.exists()
+
+    for node in victims:
+        wait_until(partial(is_safe_to_stop, node))
+        restart(node, keep_as="empty", mount="volume")
+    assert not back_up(backups, survivor)["partial"]
+    assert not good.exists()

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from zdynamo.backup.manifest import Manifest
     from zdynamo.protocol.cluster import MemberRecord
 
-PARTIAL_WARNING = "warning: this backup is partial: writes that only the unavailable nodes stored are missing"
+PARTIAL_WARNING = "warning: this backup is partial: writes that only unavailable nodes or lost disks stored are missing"
 REJOIN_WARNING = (
     "warning: if several owners rejoin from a backup, keys that were deleted since then can return; "
     "if no other node has lost its data, start this one with an empty data directory instead"

@@ -77,6 +77,11 @@ def live_members(topology: Topology) -> list[MemberRecord]:
     return [each.record for each in topology.members if each.state == "alive" and each.record.id in in_layout]
 
 
+def has_all_data(counters: Mapping[str, int]) -> bool:
+    """Return True unless a node's counters show that it is recovering, or that it started empty and may lack keys."""
+    return not counters.get("partitions.recovering") and not counters.get("partitions.emptied")
+
+
 def missing_members(topology: Topology, recovered: Set[NodeId], w: int) -> list[str]:
     """Return the names of the missing members if a backup without them could lose an acknowledged write.
 
