@@ -277,7 +277,7 @@ def test_a_transfer_does_not_skip_a_tombstone_that_a_saturated_disk_refused(disk
     node.receive(peer, page_of(asked, (key, TOMBSTONE)))
 
     transfer = node.node.replica.partitions[asked.partition].transfers[peer]
-    assert (transfer.after, transfer.whole) == (b"", False)
+    assert (transfer.after, transfer.is_complete) == (b"", False)
 
 
 def test_a_stale_replica_is_neither_served_nor_overwritten_without_space_to_quarantine_it() -> None:

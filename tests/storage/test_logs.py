@@ -35,7 +35,7 @@ def check_startup(store):
 def start(folder):
     """Return the keys of a single node's store, and the reason for its recovery."""
     with opened(folder) as store:
-        return [key for key, _ in store.scan(b"", OWN_KEYS)], check_startup(store).loss_reason
+        return [key for key, _ in store.scan(b"", OWN_KEYS)], check_startup(store).recovery_reason
 
 
 def overwrite(file, offset, content):

@@ -399,7 +399,7 @@ def test_a_rejected_record_remains_a_known_difference() -> None:
     assert described.notices == ("1 partition differs from b, known for 0 s: anti-entropy is repairing the replicas",)
 
 
-def test_a_difference_is_cleared_when_the_partition_is_no_longer_shared() -> None:
+def test_a_difference_is_cleared_when_the_partition_is_no_longer_co_owned() -> None:
     node = AntiEntropyNode(holds={KEY: VALUE})
     run_to_record_swap(node, peer_of(node, {}))
     assert "differs" in str(node.describe().notices)
@@ -481,7 +481,7 @@ def test_invalid_requests_are_dropped(message: PeerMessage) -> None:
     assert node.record(KEY) == VALUE
 
 
-def test_a_peer_without_shared_partitions_gets_no_response() -> None:
+def test_a_peer_without_co_owned_partitions_gets_no_response() -> None:
     node = AntiEntropyNode(view(others="bcd"), holds={KEY: VALUE})
     stranger_asks = [
         CompareHashes(7, 1, 3, 0),

@@ -33,7 +33,8 @@ class ReplicaWithTrees:
         limits, timers, clock = NodeLimits(), Timers(), HybridClock()
         clock.update(Now(0, WALL_MS))
         self.replica = Replica(
-            self.store, dots=Dots(self.store, 1), clock=clock, buckets=Buckets((), limits), limits=limits, loss="",
+            self.store, dots=Dots(self.store, 1), clock=clock, buckets=Buckets((), limits), limits=limits,
+            recovery_reason="",
             handoff_timer=timers.add(), reaping_timer=timers.add(),
         )  # fmt: skip
         self.placement = placement_owning(owned)

@@ -78,7 +78,7 @@ def test_any_other_transition_fails_an_assertion(before: State, after: State) ->
 )
 def test_a_new_doubt_restarts_recovery_and_keeps_a_stale_replica_hidden(before: State, after: State) -> None:
     partition = partition_in(before)
-    partition.save_transfer("b", Transfer(whole=True))
+    partition.save_transfer("b", Transfer(is_complete=True))
 
     partition.start_recovery(LOST_DISK)
 
@@ -88,7 +88,7 @@ def test_a_new_doubt_restarts_recovery_and_keeps_a_stale_replica_hidden(before: 
 def test_detecting_staleness_again_restarts_the_move_to_quarantine() -> None:
     partition = partition_in("quarantining")
     partition.advance_quarantine(b"key")
-    partition.save_transfer("b", Transfer(whole=True))
+    partition.save_transfer("b", Transfer(is_complete=True))
 
     partition.quarantine(ROUND + 2, "an older copy")
 
@@ -116,7 +116,7 @@ def test_a_power_failure_is_the_lesser_of_two_recovery_reasons(reasons: tuple[st
 
 def test_settling_clears_the_recovery_state() -> None:
     partition = partition_in("dropping")
-    partition.save_transfer("b", Transfer(whole=True))
+    partition.save_transfer("b", Transfer(is_complete=True))
     partition.advance("comparing")
 
     partition.settle()

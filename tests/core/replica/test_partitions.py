@@ -17,18 +17,20 @@ OWNED = range(16)
 ALL_OWNED = placement_owning(OWNED)
 
 
-def recovering(store: Store, *owned: int, loss: str = LOST_DISK) -> Partitions:
+def recovering(store: Store, *owned: int, recovery_reason: str = LOST_DISK) -> Partitions:
     """Return the partitions of a node that has lost its data."""
-    partitions = Partitions(store, loss=loss)
+    partitions = Partitions(store, recovery_reason=recovery_reason)
     partitions.adopt(placement_owning(owned))
     return partitions
 
 
 @pytest.mark.parametrize(
-    ("took_over", "loss", "reason"), [(False, "", ""), (True, "", TOOK_OVER), (False, LOST_DISK, LOST_DISK)]
+    ("took_over", "recovery_reason", "reason"), [(False, "", ""), (True, "", TOOK_OVER), (False, LOST_DISK, LOST_DISK)]
 )
-def test_an_owned_partition_is_settled_unless_data_may_be_lost(took_over: bool, loss: str, reason: str) -> None:
-    partitions = Partitions(MemoryStore(), loss=loss)
+def test_an_owned_partition_is_settled_unless_data_may_be_lost(
+    took_over: bool, recovery_reason: str, reason: str
+) -> None:
+    partitions = Partitions(MemoryStore(), recovery_reason=recovery_reason)
 
     assert partitions.adopt(placement_owning(OWNED, took_over=took_over)) == reason
     assert partitions.recovering == (list(OWNED) if reason else [])
@@ -36,7 +38,7 @@ def test_an_owned_partition_is_settled_unless_data_may_be_lost(took_over: bool, 
 
 
 def test_only_owned_partitions_recover() -> None:
-    partitions = Partitions(MemoryStore(), loss=LOST_DISK)
+    partitions = Partitions(MemoryStore(), recovery_reason=LOST_DISK)
 
     partitions.adopt(placement_owning([3, 5]))
 
@@ -53,22 +55,22 @@ def test_a_reassigned_partition_is_no_longer_owned() -> None:
     assert [number for number, partition in sorted(partitions.items()) if partition.owned] == [5, 6]
 
 
-def test_a_loss_is_detected_once() -> None:
-    partitions = Partitions(MemoryStore(), loss=LOST_DISK)
+def test_a_reason_is_detected_once() -> None:
+    partitions = Partitions(MemoryStore(), recovery_reason=LOST_DISK)
 
     assert partitions.adopt(ALL_OWNED) == LOST_DISK
     assert partitions.adopt(placement_owning(OWNED, number=2, took_over=True)) == ""
 
 
-def test_a_loss_detected_before_the_first_layout_survives_a_restart() -> None:
+def test_a_reason_detected_before_the_first_layout_survives_a_restart() -> None:
     store = MemoryStore()
-    Partitions(store, loss=POWER_CUT)
+    Partitions(store, recovery_reason=POWER_CUT)
     store.commit()
 
     assert Partitions(store).adopt(ALL_OWNED) == POWER_CUT
 
 
-def test_a_loss_is_remembered_over_a_restart_and_not_found_again() -> None:
+def test_a_reason_is_remembered_over_a_restart_and_not_found_again() -> None:
     store = MemoryStore()
     recovering(store, *OWNED)
     store.commit()
@@ -103,34 +105,34 @@ def test_the_settled_state_survives_a_power_failure() -> None:
 def test_recovery_progress_survives_a_restart() -> None:
     store = MemoryStore()
     partition = recovering(store, 3)[3]
-    partition.save_transfer("b", Transfer(b"\0\3key", sure=False, whole=True))
+    partition.save_transfer("b", Transfer(b"\0\3key", source_was_settled=False, is_complete=True))
     store.commit()
 
-    assert Partitions(store)[3].transfers == {"b": Transfer(b"\0\3key", sure=False, whole=True)}
+    assert Partitions(store)[3].transfers == {"b": Transfer(b"\0\3key", source_was_settled=False, is_complete=True)}
 
 
-def test_a_power_failure_does_not_mask_a_worse_loss() -> None:
+def test_a_power_failure_does_not_mask_a_worse_reason() -> None:
     store = MemoryStore()
-    Partitions(store, loss=LOST_DISK)
+    Partitions(store, recovery_reason=LOST_DISK)
     store.commit()
 
-    partitions = Partitions(store, loss=POWER_CUT)
+    partitions = Partitions(store, recovery_reason=POWER_CUT)
 
     assert partitions.adopt(ALL_OWNED) == LOST_DISK
     assert partitions.rounds_lost
 
 
-@pytest.mark.parametrize("proven", [True, False])
-def test_a_partition_settled_without_proof_recovers_again_under_a_new_layout(proven: bool) -> None:
+@pytest.mark.parametrize("had_no_source", [True, False])
+def test_a_partition_settled_without_a_source_recovers_again_under_a_new_layout(had_no_source: bool) -> None:
     """A stale store from a single-node cluster discovers the other members only later."""
     store = MemoryStore()
-    recovering(store, 3)[3].settle(proven=proven)
+    recovering(store, 3)[3].settle(had_no_source=had_no_source)
     store.commit()
 
     partitions = Partitions(store)
     partitions.adopt(placement_owning([3], number=2))
 
-    assert partitions.recovering == ([] if proven else [3])
+    assert partitions.recovering == ([3] if had_no_source else [])
 
 
 # Rebalancing
@@ -161,13 +163,13 @@ def test_an_incoming_transfer_resumes_after_a_restart() -> None:
     store = MemoryStore()
     partitions = Partitions(store)
     partitions.adopt(RECEIVER)
-    partitions[TAKEN[0]].save_transfer("a", Transfer(whole=True))
+    partitions[TAKEN[0]].save_transfer("a", Transfer(is_complete=True))
     store.commit()
 
     again = Partitions(store)
     again.adopt(RECEIVER)
 
-    assert again[TAKEN[0]].transfers == {"a": Transfer(whole=True)}
+    assert again[TAKEN[0]].transfers == {"a": Transfer(is_complete=True)}
 
 
 @pytest.mark.parametrize(("skipped", "restarted", "counts"), [(0, False, True), (1, False, False), (0, True, False)])
@@ -179,13 +181,13 @@ def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incomin
     partitions.adopt(RECEIVER)
     stays, changes, *_ = TAKEN
     for partition in (stays, changes):
-        partitions[partition].save_transfer("a", Transfer(whole=True))
+        partitions[partition].save_transfer("a", Transfer(is_complete=True))
 
     others = tuple(new[::-1] if at == changes else new for at, new in enumerate(TAKING.others))
     further = build_layout(TAKING.number + 1 + skipped, "taking", TAKING.members, TAKING.places, others)
     partitions.adopt(seen_by("d", further), None if restarted else RECEIVER)
 
-    assert partitions[stays].transfers == ({"a": Transfer(whole=True)} if counts else {})
+    assert partitions[stays].transfers == ({"a": Transfer(is_complete=True)} if counts else {})
     assert partitions[changes].transfers == {}
     assert partitions.recovering == TAKEN
 
@@ -194,11 +196,11 @@ def test_transfer_progress_carries_over_to_the_next_layout_with_the_same_incomin
 def test_transfer_progress_survives_amendments_that_the_node_missed(restarted: bool) -> None:
     partitions = Partitions(MemoryStore())
     partitions.adopt(RECEIVER)
-    partitions[TAKEN[0]].save_transfer("a", Transfer(whole=True))
+    partitions[TAKEN[0]].save_transfer("a", Transfer(is_complete=True))
 
     partitions.adopt(seen_by("d", amended(amended(TAKING, (), ()), (), ())), None if restarted else RECEIVER)
 
-    assert partitions[TAKEN[0]].transfers == {"a": Transfer(whole=True)}
+    assert partitions[TAKEN[0]].transfers == {"a": Transfer(is_complete=True)}
 
 
 def test_an_incoming_owner_that_completed_its_transfer_becomes_a_regular_owner() -> None:
@@ -267,9 +269,11 @@ def test_only_messages_from_before_the_previous_round_are_too_old() -> None:
     assert [partition.is_stale_round(round) for round in (0, 3, 4, 5, 6)] == [True, True, False, False, False]
 
 
-@pytest.mark.parametrize(("loss", "lost"), [("", False), (POWER_CUT, False), (LOST_DISK, True), (COPIED, True)])
-def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(loss: str, lost: bool) -> None:
-    partitions = recovering(MemoryStore(), *OWNED, loss=loss)
+@pytest.mark.parametrize(
+    ("recovery_reason", "lost"), [("", False), (POWER_CUT, False), (LOST_DISK, True), (COPIED, True)]
+)
+def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(recovery_reason: str, lost: bool) -> None:
+    partitions = recovering(MemoryStore(), *OWNED, recovery_reason=recovery_reason)
 
     assert partitions.rounds_lost == lost
     assert partitions.can_store_hints(99) == (not lost)

@@ -31,30 +31,30 @@ def store_of(generation: int = 0, machine: str = "one", *, clean: bool = False, 
 
 
 def test_a_new_node_has_lost_nothing() -> None:
-    assert start(SimulatedStore(), had_data=False, generation=0).loss_reason == ""
+    assert start(SimulatedStore(), had_data=False, generation=0).recovery_reason == ""
 
 
 def test_a_member_with_an_empty_store_has_lost_its_disk() -> None:
-    assert start(SimulatedStore()).loss_reason == LOST_DISK
+    assert start(SimulatedStore()).recovery_reason == LOST_DISK
 
 
 def test_a_killed_process_has_lost_nothing() -> None:
-    assert start(store_of()).loss_reason == ""
+    assert start(store_of()).recovery_reason == ""
 
 
 def test_a_machine_crash_may_lose_unsynced_writes() -> None:
-    assert start(store_of(), machine="two").loss_reason == POWER_CUT
+    assert start(store_of(), machine="two").recovery_reason == POWER_CUT
 
 
 def test_a_reboot_after_a_clean_stop_loses_nothing() -> None:
-    assert start(store_of(clean=True), machine="two").loss_reason == ""
+    assert start(store_of(clean=True), machine="two").recovery_reason == ""
 
 
 def test_the_durability_setting_from_before_the_power_failure_applies():
     store = store_of()
     store.durability = "always"
 
-    assert start(store, machine="two").loss_reason == POWER_CUT
+    assert start(store, machine="two").recovery_reason == POWER_CUT
 
 
 @pytest.mark.parametrize("machine", ["one", "two"])
@@ -62,14 +62,14 @@ def test_lost_writes_are_reported_once(machine):
     store = store_of()
     store.put(LOST_WRITES_KEY, b"")
 
-    assert [start(store, machine=machine).loss_reason for _ in range(2)] == [LOST_WRITES, ""]
+    assert [start(store, machine=machine).recovery_reason for _ in range(2)] == [LOST_WRITES, ""]
 
 
 def test_a_clean_stop_counts_once() -> None:
     store = store_of(clean=True)
     start(store)
 
-    assert start(store, generation=2, machine="two").loss_reason == POWER_CUT
+    assert start(store, generation=2, machine="two").recovery_reason == POWER_CUT
 
 
 def test_a_start_durably_clears_the_clean_stop_marker() -> None:
@@ -79,13 +79,13 @@ def test_a_start_durably_clears_the_clean_stop_marker() -> None:
 
     store.cut_power()
 
-    assert start(store, generation=2, machine="two").loss_reason == POWER_CUT
+    assert start(store, generation=2, machine="two").recovery_reason == POWER_CUT
 
 
 @pytest.mark.parametrize(("before", "after"), [("", "two"), ("one", ""), ("", "")])
 def test_without_a_boot_id_only_a_clean_stop_is_safe(before: str, after: str) -> None:
-    assert start(store_of(machine=before), machine=after).loss_reason == POWER_CUT
-    assert start(store_of(machine=before, clean=True), machine=after).loss_reason == ""
+    assert start(store_of(machine=before), machine=after).recovery_reason == POWER_CUT
+    assert start(store_of(machine=before, clean=True), machine=after).recovery_reason == ""
 
 
 def test_a_power_failure_loses_nothing_if_every_commit_is_fsynced() -> None:
@@ -93,14 +93,14 @@ def test_a_power_failure_loses_nothing_if_every_commit_is_fsynced() -> None:
     store.durability = "always"
     start(store, had_data=False, generation=0)
 
-    assert start(store, machine="two").loss_reason == ""
+    assert start(store, machine="two").recovery_reason == ""
 
 
 def test_a_store_from_before_the_last_start_is_stale() -> None:
     store = store_of(generation=3)
 
-    assert start(store.copy(), generation=4).loss_reason == ""
-    assert start(store.copy(), generation=5).loss_reason == OLD_STORE
+    assert start(store.copy(), generation=4).recovery_reason == ""
+    assert start(store.copy(), generation=5).recovery_reason == OLD_STORE
 
 
 @pytest.mark.parametrize("clean", [False, True])
@@ -108,8 +108,8 @@ def test_a_copied_or_moved_store_is_reported_once_as_possibly_stale(clean: bool)
     """A copy from the latest run has the current generation, so only its location reveals it."""
     store = store_of(clean=clean)
 
-    assert start(store, place="there").loss_reason == COPIED
-    assert start(store, generation=2, place="there").loss_reason == ""
+    assert start(store, place="there").recovery_reason == COPIED
+    assert start(store, generation=2, place="there").recovery_reason == ""
 
 
 @pytest.mark.parametrize(
@@ -125,7 +125,7 @@ def test_a_copied_or_moved_store_is_reported_once_as_possibly_stale(clean: bool)
     ],
 )
 def test_an_exact_creation_time_identifies_a_store_whatever_its_inode(before, after, reason):
-    assert start(store_of(place=before), place=after).loss_reason == reason
+    assert start(store_of(place=before), place=after).recovery_reason == reason
 
 
 def test_the_location_is_stored_as_earlier_releases_compute_it():
@@ -133,20 +133,20 @@ def test_the_location_is_stored_as_earlier_releases_compute_it():
 
 
 def test_a_copy_known_to_be_stale_is_reported_as_stale() -> None:
-    assert start(store_of(generation=3), generation=5, place="there").loss_reason == OLD_STORE
+    assert start(store_of(generation=3), generation=5, place="there").recovery_reason == OLD_STORE
 
 
 @pytest.mark.parametrize(("before", "after"), [("", "there"), ("here", ""), ("", "")])
 def test_without_a_directory_identity_no_store_is_considered_a_copy(before: str, after: str) -> None:
-    assert start(store_of(place=before), place=after).loss_reason == ""
+    assert start(store_of(place=before), place=after).recovery_reason == ""
 
 
 def test_a_temporarily_unavailable_directory_identity_is_remembered() -> None:
     store = store_of(place="here")
     start(store, place="")
 
-    assert start(store.copy(), generation=2, place="here").loss_reason == ""
-    assert start(store.copy(), generation=2, place="there").loss_reason == COPIED
+    assert start(store.copy(), generation=2, place="here").recovery_reason == ""
+    assert start(store.copy(), generation=2, place="there").recovery_reason == COPIED
 
 
 def test_a_generation_raised_at_runtime_does_not_make_the_store_stale() -> None:
@@ -155,7 +155,7 @@ def test_a_generation_raised_at_runtime_does_not_make_the_store_stale() -> None:
     session.record_generation(9)
     store.commit()
 
-    assert start(store, generation=9).loss_reason == ""
+    assert start(store, generation=9).recovery_reason == ""
 
 
 def test_each_stale_store_is_reported_once_across_restarts() -> None:

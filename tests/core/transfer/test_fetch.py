@@ -297,7 +297,7 @@ def test_a_source_that_starts_recovering_midway_is_not_authoritative() -> None:
     node.gets(((first, record(b"1")),), last=False, settled=False)
     node.gets(((second, record(b"2")),), last=True, settled=True)
 
-    assert not node.transfer().sure
+    assert not node.transfer().source_was_settled
 
 
 def test_a_single_node_settles_immediately_and_reports_it() -> None:
@@ -397,7 +397,7 @@ def test_misplaced_keys_are_rejected_and_their_source_is_not_authoritative() -> 
     node.gets(garbage)
 
     assert [key for key, _ in node.store.scan(b"", b"\x80")] == []
-    assert not node.transfer().sure
+    assert not node.transfer().source_was_settled
 
 
 def test_an_empty_non_final_page_is_requested_again_later() -> None:
@@ -406,7 +406,7 @@ def test_an_empty_non_final_page_is_requested_again_later() -> None:
     effects = node.gets(last=False)
 
     assert [to for to, _ in fetches(effects)] == ["c"]
-    assert not node.transfer().whole
+    assert not node.transfer().is_complete
 
 
 def test_records_with_future_timestamps_are_transferred() -> None:
@@ -417,7 +417,7 @@ def test_records_with_future_timestamps_are_transferred() -> None:
     node.gets(((key, ahead),))
 
     assert node.record(key) == ahead
-    assert node.transfer().whole
+    assert node.transfer().is_complete
 
 
 @pytest.mark.parametrize("malformed", [b"garbage", record(b"v", ahead_ms=2**47)])
@@ -475,7 +475,7 @@ def test_a_page_from_a_stale_replica_is_ignored() -> None:
     node.gets(((key, record(b"removed since", actor=9)),), round=3)
 
     assert {sibling.value for sibling in node.node.replica.load(key).record.siblings} == {b"new"}
-    assert not node.transfer().whole
+    assert not node.transfer().is_complete
 
 
 # The source node

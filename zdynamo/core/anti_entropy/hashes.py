@@ -1,4 +1,4 @@
-"""The Merkle hashes that two owners compare: the roots of shared partitions, and one partition's leaves (paper 4.7)."""
+"""The Merkle hashes that two owners compare: roots of co-owned partitions, and one partition's leaves (paper 4.7)."""
 
 from collections.abc import Iterable
 
@@ -13,7 +13,7 @@ from zdynamo.protocol.cluster import NodeId
 ALL = -1  # The partition number that selects all partitions.
 
 
-def shared(placement: Placement, peer: NodeId) -> tuple[int, ...]:
+def co_owned(placement: Placement, peer: NodeId) -> tuple[int, ...]:
     """Return the partitions that both this node and `peer` own, in order."""
     me = placement.me
     return tuple(index for index, owners in enumerate(placement.writers) if me in owners and peer in owners)
@@ -41,10 +41,10 @@ def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, par
     if message.layout != placement.layout:
         return None
     if number == ALL:
-        roots = roots_of(partitions, shared(placement, sender))
+        roots = roots_of(partitions, co_owned(placement, sender))
         same = xxh3_64_intdigest(roots) == message.digest
         return Hashes(message.request, ALL, same, 0, b"" if same else roots)
-    if not is_shared(sender, number, placement):
+    if not is_co_owned(sender, number, placement):
         return None
     partition = partitions[number]
     root = root_of(partition)
@@ -54,7 +54,7 @@ def hashes_for(sender: NodeId, message: CompareHashes, placement: Placement, par
     return Hashes(message.request, number, same, partition.round, leaves)
 
 
-def is_shared(peer: NodeId, partition: int, placement: Placement) -> bool:
+def is_co_owned(peer: NodeId, partition: int, placement: Placement) -> bool:
     """Return True if both this node and `peer` own the partition."""
     if not 0 <= partition < len(placement.writers) or peer == placement.me:
         return False

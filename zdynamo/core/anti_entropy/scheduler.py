@@ -1,6 +1,6 @@
 """Schedules anti-entropy, which synchronizes replicas even for keys that are never read (paper 4.7).
 
-In each pair of owners, the one with the lower ID periodically requests the Merkle roots of their shared partitions.
+In each pair of owners, the one with the lower ID periodically requests the Merkle roots of their co-owned partitions.
 Usually a single digest shows that they are in sync. Differing partitions are compared a few at a time. Recovering
 partitions are left to partition transfers, and those with an incomplete tree to a later comparison. During a repair
 session, this node queries every other owner regardless of ID.
@@ -14,7 +14,7 @@ from msgspec import Struct
 from xxhash import xxh3_64_intdigest
 
 from zdynamo.core.anti_entropy.exchange import DOWN, INVALID_RESPONSE, NOT_BUILT, RECOVERING, TIMEOUT_MS
-from zdynamo.core.anti_entropy.hashes import ALL, decode_roots, hashes_for, is_shared, root_of, roots_of, shared
+from zdynamo.core.anti_entropy.hashes import ALL, co_owned, decode_roots, hashes_for, is_co_owned, root_of, roots_of
 from zdynamo.core.anti_entropy.record_exchange import RecordExchange
 from zdynamo.core.anti_entropy.repair_sessions import Comparison, RepairSessions, partition_error
 from zdynamo.core.anti_entropy.runner import Exchanges
@@ -38,7 +38,7 @@ SESSION_INTERVAL_MS = 1_000  # Maximum interval between root comparisons during 
 class Pair(Struct):
     """The anti-entropy state for one peer."""
 
-    shared: tuple[int, ...]  # the partitions that both own
+    co_owned: tuple[int, ...]  # the partitions that both own
     initiates: bool  # True if this node initiates the periodic comparisons.
     due_ms: int  # The time of the next root comparison.
     queue: deque[int]  # Partitions whose roots differed and that await an exchange.
@@ -80,7 +80,7 @@ class AntiEntropy(Service):
         }
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
-        """Recompute the partitions shared with each peer after a ring change, and abort impossible exchanges."""
+        """Recompute the partitions co-owned with each peer after a ring change, and abort impossible exchanges."""
         if before is None or before.layout != placement.layout:
             me = placement.me
             due_ms = self._step.now_ms + self._interval_ms
@@ -88,7 +88,7 @@ class AntiEntropy(Service):
             self._owned = len(owned)
             peers = sorted({owner for number in owned for owner in placement.writers[number]} - {me})
             self._pairs = {
-                peer: Pair(shared(placement, peer), self._interval_ms > 0 and me < peer, due_ms, deque())
+                peer: Pair(co_owned(placement, peer), self._interval_ms > 0 and me < peer, due_ms, deque())
                 for peer in peers
             }
         self._exchanges.on_view(placement, before)
@@ -127,7 +127,9 @@ class AntiEntropy(Service):
 
     def _can_exchange(self, sender: NodeId, message: CompareKeys | SwapRecords) -> bool:
         """Return False unless both nodes own the partition and it is not recovering on this node."""
-        return is_shared(sender, message.partition, self._placement) and self._partitions[message.partition].is_settled
+        return (
+            is_co_owned(sender, message.partition, self._placement) and self._partitions[message.partition].is_settled
+        )
 
     def on_hashes(self, sender: NodeId, message: Hashes) -> list[Effect]:
         if message.partition != ALL:
@@ -146,7 +148,7 @@ class AntiEntropy(Service):
 
     def on_repair(self, client: bytes, request: Repair) -> list[Effect]:
         """Start a repair session or report its progress."""
-        comparisons = [(peer, number) for peer, pair in self._pairs.items() for number in pair.shared]
+        comparisons = [(peer, number) for peer, pair in self._pairs.items() for number in pair.co_owned]
         delay = self._trees_notice() if self._trees.waiting else ""
         response = self._sessions.on_request(request, self._placement, comparisons, delay, self._step.now_ms)
         if not request.run:
@@ -205,7 +207,7 @@ class AntiEntropy(Service):
                 pair.request = next(self._numbers)
                 pair.sent_at_ms = self._step.now_ms
                 pair.timeout_ms = self._response_times.timeout_ms([peer], Hashes, TIMEOUT_MS)
-                digest = xxh3_64_intdigest(roots_of(self._partitions, pair.shared))
+                digest = xxh3_64_intdigest(roots_of(self._partitions, pair.co_owned))
                 request = CompareHashes(pair.request, self._placement.layout, ALL, digest)
                 effects += self._response_times.send([peer], request, Hashes)
         return effects
@@ -218,7 +220,7 @@ class AntiEntropy(Service):
 
     def _compare_roots(self, peer: NodeId, pair: Pair, message: Hashes) -> None:
         """Compare the peer's roots with the local ones, and queue the partitions that differ."""
-        local_roots = [root_of(self._partitions[number]) for number in pair.shared]
+        local_roots = [root_of(self._partitions[number]) for number in pair.co_owned]
         remote_roots = local_roots if message.same else decode_roots(message.hashes)
         if len(remote_roots) != len(local_roots):
             self._fail_roots(peer, pair, INVALID_RESPONSE)
@@ -226,7 +228,7 @@ class AntiEntropy(Service):
         pair.request = None
         requested = {comparison for session in self._sessions.in_progress for comparison in session.waiting}
         all_in_sync = True
-        for number, local, remote in zip(pair.shared, local_roots, remote_roots, strict=True):
+        for number, local, remote in zip(pair.co_owned, local_roots, remote_roots, strict=True):
             comparison = (peer, number)
             failure = _root_failure(local, remote, peer, self._placement)
             in_sync = local == remote and not failure

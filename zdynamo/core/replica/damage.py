@@ -21,7 +21,7 @@ class Damage(Struct, array_like=True, frozen=True):
 
 
 def load_damage(store: Store) -> Damage | None:
-    """Return the loss that the engine has reported, or None."""
+    """Return the damage that the engine has reported, or None."""
     encoded = store.get(LOST_WRITES_KEY)
     if encoded is None:
         return None

@@ -22,7 +22,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Literal
 
-from msgspec import Struct, msgpack
+from msgspec import Struct, field, msgpack
 
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.merkle import MerkleTree
@@ -52,11 +52,11 @@ class Transfer(Struct, array_like=True):
     """The progress of fetching a partition from one other owner."""
 
     after: bytes = b""  # All records up to this storage key have been received.
-    sure: bool = True  # The source was settled throughout the transfer.
-    whole: bool = False
-    taken: bool = True  # No record was skipped.
+    source_was_settled: bool = field(default=True, name="sure")  # Throughout the transfer.
+    is_complete: bool = field(default=False, name="whole")
+    skipped_nothing: bool = field(default=True, name="taken")
     # The source had all writes of the stale local copy, as a round's fsync includes earlier writes.
-    durable: bool = True
+    source_was_durable: bool = field(default=True, name="durable")
 
 
 class SavedPartition(Struct, array_like=True):
@@ -70,7 +70,7 @@ class SavedPartition(Struct, array_like=True):
     told_round: int = 0
     taken_under: int = 0
     left_over: bool = False
-    unproven: str = ""
+    retry_reason: str = field(default="", name="unproven")
     # Releases before 0.7 ignore and erase the following fields.
     loss_at_ms: int = 0
     is_unshared: bool = False
@@ -82,7 +82,8 @@ class Partition:
 
     __slots__ = (
         "_store", "emptied_at_ms", "has_stale_registers", "is_unshared", "left_over", "loss_at_ms", "number", "owned",
-        "quarantined_to", "reason", "round", "state", "taken_under", "told_round", "transfers", "tree", "unproven",
+        "quarantined_to", "reason", "retry_reason", "round", "state", "taken_under", "told_round", "transfers",
+        "tree",
     )  # fmt: skip
 
     def __init__(self, store: Store, number: int, saved: SavedPartition | None = None) -> None:
@@ -98,7 +99,7 @@ class Partition:
         self.quarantined_to = saved.quarantined_to  # The last storage key that has entered or left the quarantine.
         self.told_round = saved.told_round  # The peer's round that showed the local copy to be stale.
         self.taken_under = saved.taken_under  # The layout under which this node is taking over the partition, or 0.
-        self.unproven = saved.unproven  # Why writes may be missing although the partition is settled.
+        self.retry_reason = saved.retry_reason  # The reason of a recovery that had no source, or empty.
         self.left_over = saved.left_over  # Records may remain from when this node was an owner.
         self.loss_at_ms = saved.loss_at_ms  # The wall time of the latest known loss (see `transfer/losses.py`), or 0.
         self.is_unshared = saved.is_unshared  # The other owners may have lost records that this copy has.
@@ -221,16 +222,16 @@ class Partition:
         self._transition(state)
         self._save()
 
-    def settle(self, *, proven: bool = True) -> None:
+    def settle(self, *, had_no_source: bool = False) -> None:
         """Complete the recovery. The commit fsyncs the state together with all fetched records.
 
-        If `proven` is false, the copy has everything that the other owners had, but writes may still be missing.
+        A recovery that had no source is repeated under the next layout.
         """
         self._transition("settled")
-        if proven:
-            self.unproven = ""
-        elif self.reason != POWER_CUT or not self.unproven:  # An earlier reason may still have to count as a loss.
-            self.unproven = self.reason
+        if not had_no_source:
+            self.retry_reason = ""
+        elif self.reason != POWER_CUT or not self.retry_reason:  # An earlier reason may still have to count as a loss.
+            self.retry_reason = self.reason
         self.reason, self.transfers, self.told_round = "", {}, 0
         self._save(synced=True)
 
@@ -254,7 +255,7 @@ class Partition:
         """Stage the persistent fields."""
         saved = SavedPartition(
             self.round, self.state, self.reason, self.transfers, self.quarantined_to, self.told_round, self.taken_under,
-            self.left_over, self.unproven, self.loss_at_ms, self.is_unshared, self.emptied_at_ms,
+            self.left_over, self.retry_reason, self.loss_at_ms, self.is_unshared, self.emptied_at_ms,
         )  # fmt: skip
         self._store.put(KEY + self.number.to_bytes(PREFIX_BYTES, "big"), msgpack.encode(saved), synced=synced)
 
@@ -278,15 +279,15 @@ class _NodeState(Struct, array_like=True):
     cluster: str = ""  # The cluster to which the next two fields refer.
     layout: int = 0  # The number of the last adopted layout.
     owned: tuple[int, ...] = ()  # The partitions owned under that layout.
-    reason: str = ""  # A cause of data loss, found before a layout identified the affected partitions.
+    reason: str = ""  # A reason to recover, found before a layout identified the affected partitions.
     rounds_lost: bool = False  # The rounds of unowned partitions are unreliable until owners have reported them all.
 
 
 class Partitions(dict[int, Partition]):
     """Partition states by number, each created on first access."""
 
-    def __init__(self, store: Store, *, loss: str = "") -> None:
-        """Load the saved states. `loss` is the reason why any partition may be missing writes, or empty.
+    def __init__(self, store: Store, *, recovery_reason: str = "") -> None:
+        """Load the saved states. `recovery_reason` states why any partition may be missing writes, or is empty.
 
         The reason is staged for the first commit, so that a crash cannot hide it. A power cut does not replace a more
         severe reason that the previous process found but did not act on.
@@ -298,8 +299,8 @@ class Partitions(dict[int, Partition]):
             self[number] = Partition(store, number, msgpack.decode(encoded, type=SavedPartition))
         self._node_state = load_state(store, LAYOUT_KEY, _NodeState)
         self._confirmed: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
-        if loss and not (loss == POWER_CUT and self._node_state.reason):
-            self._node_state.reason = loss
+        if recovery_reason and not (recovery_reason == POWER_CUT and self._node_state.reason):
+            self._node_state.reason = recovery_reason
             self._save()
 
     def __missing__(self, number: int) -> Partition:
@@ -337,8 +338,8 @@ class Partitions(dict[int, Partition]):
             self[number].leave(has_records=self[number].has_records())
         for number in owned:
             self[number].own()
-            if self[number].unproven and known.layout != placement.layout:  # New owners may have the data.
-                self[number].start_recovery(self[number].unproven)
+            if self[number].retry_reason and known.layout != placement.layout:  # New owners may have the data.
+                self[number].start_recovery(self[number].retry_reason)
             if reason in EMPTY_STARTS and placement.me in placement.readers[number]:  # The partition is not new here.
                 self[number].start_recovery(reason)
             if not placement.is_first:

@@ -92,20 +92,20 @@ class Replica:
         clock: HybridClock,
         buckets: Buckets,
         limits: NodeLimits,
-        loss: str,
+        recovery_reason: str,
         handoff_timer: Timer,
         reaping_timer: Timer,
     ) -> None:
-        """Load the replica. `loss` is the reason why writes may be missing (see `StartupCheck`), or empty.
+        """Load the replica. `recovery_reason` states why writes may be missing (see `StartupCheck`), or is empty.
 
         The timers wake the hinted handoff and tombstone GC when they have work.
         """
         self.store = store
-        self.partitions = Partitions(store, loss=loss)
-        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=loss not in ("", POWER_CUT))
+        self.partitions = Partitions(store, recovery_reason=recovery_reason)
+        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=recovery_reason not in ("", POWER_CUT))
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
-        self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(loss))
+        self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_reason))
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.is_relocating = False  # Set by `Relocation` to postpone reaping rounds while records may be misplaced.

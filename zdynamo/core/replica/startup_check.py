@@ -41,7 +41,7 @@ class StartupCheck:
     """Detects lost writes from the run metadata that the previous process saved, and saves that of this process."""
 
     def __init__(self, store: Store, *, generation: int, machine: str, place: str, had_data: bool) -> None:
-        """Check for data loss and stage this process's run metadata.
+        """Check for missing writes and stage this process's run metadata.
 
         `generation` is the last one that the membership saved. `machine` (the boot ID) and `place` (the store's
         location) are empty if unknown.
@@ -50,7 +50,7 @@ class StartupCheck:
         self._session = load_state(store, KEY, _SavedSession)
         self._damage = load_damage(store)
         self.gaps = self._damage.gaps if self._damage else ()  # The key ranges that a salvage has lost.
-        self.loss_reason = self._find_loss(generation, machine, place, had_data)  # Why writes may be missing, or empty.
+        self.recovery_reason = self._find_reason(generation, machine, place, had_data)  # Empty if no write is missing.
         self._session.generation = max(self._session.generation, generation + 1)
         self._session.machine, self._session.clean = machine, False
         if place:
@@ -78,7 +78,7 @@ class StartupCheck:
         self._session.clean = True
         self._stage()
 
-    def _find_loss(self, generation: int, machine: str, place: str, had_data: bool) -> str:
+    def _find_reason(self, generation: int, machine: str, place: str, had_data: bool) -> str:
         store, session = self._store, self._session
         if store.get(COUNTER_KEY) is None:
             return LOST_DISK if had_data else ""

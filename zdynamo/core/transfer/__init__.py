@@ -1,1 +1,1 @@
-"""Copies whole partitions between nodes, after data loss or a change of owners."""
+"""Copies whole partitions between nodes, for a recovery or a change of owners."""

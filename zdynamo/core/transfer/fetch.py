@@ -2,7 +2,8 @@
 
 A recovering partition is fetched from one owner at a time, page by page, and merged with the local records. It becomes
 *settled* (recovered) after complete transfers from N-W+1 settled owners, which together have every write that W
-replicas acknowledged. If too few owners are settled, it settles after transfers from all of them, with a warning.
+replicas acknowledged. If too few owners are settled, it settles after transfers from all of them, with a warning
+that the recovery is *unproven*.
 
 Pages omit the key ranges that this node already has (`ranges.py`), so only the differences are sent.
 
@@ -159,7 +160,7 @@ class PartitionTransfers(Service):
         partition = self._partitions[message.partition]
         if partition.reason in EMPTY_STARTS and sender in placement.readers[partition.number]:
             # An owner that recovers from this empty copy proves nothing to it, even if it settles first.
-            partition.save_transfer(sender, replace(partition.transfer_from(sender), sure=False))
+            partition.save_transfer(sender, replace(partition.transfer_from(sender), source_was_settled=False))
         page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle.transfers)
         if page is None:
             return effects
@@ -287,15 +288,16 @@ class PartitionTransfers(Service):
         before = placement.predecessor(partition.number) if partition.taken_under else None
         for peer in self._round_trips.nearest_first(sorted(placement.readers[partition.number])):
             transfer = partition.transfer_from(peer)
-            if transfer.whole or peer == placement.me or placement.is_down(peer):
+            if transfer.is_complete or peer == placement.me or placement.is_down(peer):
                 continue
             if self._backoff_until_ms.get(peer, 0) > self._step.now_ms:
                 continue
             if not self._has_handshake(peer):
                 self._backoff_until_ms[peer] = self._step.now_ms + HANDSHAKE_POLL_MS
                 continue
-            is_local = transfer.sure and placement.zones[peer] == placement.zones[placement.me]
-            ranks[peer] = (is_local, transfer.sure and peer == before, bool(transfer.after), transfer.sure)
+            is_settled = transfer.source_was_settled
+            is_local = is_settled and placement.zones[peer] == placement.zones[placement.me]
+            ranks[peer] = (is_local, is_settled and peer == before, bool(transfer.after), is_settled)
         return max(ranks, key=ranks.__getitem__, default=None)
 
     def _request_page(self, peer: NodeId, partition: Partition) -> list[Effect]:
@@ -318,7 +320,7 @@ class PartitionTransfers(Service):
             return True
         members = self._placement.members
         owners = [each for each in self._placement.readers[partition.number] if each in members]  # Skip removed.
-        return all(partition.transfer_from(each).whole for each in owners if each != self._placement.me)
+        return all(partition.transfer_from(each).is_complete for each in owners if each != self._placement.me)
 
     def _settle(self, partition: Partition) -> list[Effect]:
         """Mark a partition as recovered once its transfers are complete and its stale copy has left the quarantine."""
@@ -336,8 +338,8 @@ class PartitionTransfers(Service):
             self._newly_unproven += 1
         self._queue.remove(partition)
         self.taking_over -= bool(partition.taken_under)
-        alone = partition.owned and not completed_transfers(partition, self._placement)
-        partition.settle(proven=not alone)
+        had_no_source = partition.owned and not completed_transfers(partition, self._placement)
+        partition.settle(had_no_source=had_no_source)
         if self._replica.observer:
             self._replica.observer.on_recovered(partition.number)
         self._settled += 1
@@ -410,4 +412,4 @@ class PartitionTransfers(Service):
 def _missing_sources(partition: Partition, placement: Placement) -> list[NodeId]:
     """Return the owners that are down and whose transfer is incomplete. No transfer waits for a removed owner."""
     owners = placement.readers[partition.number]
-    return [owner for owner in owners if owner in placement.down and not partition.transfer_from(owner).whole]
+    return [owner for owner in owners if owner in placement.down and not partition.transfer_from(owner).is_complete]

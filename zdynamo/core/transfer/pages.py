@@ -51,8 +51,8 @@ class PageMerger(Service):
     def merge(self, sender: NodeId, page: PartitionPage, partition: Partition) -> tuple[bool, list[Effect]]:
         """Stage the records of a page. Return whether to pause before asking the peer again, and events to log."""
         transfer = replace(partition.transfer_from(sender))
-        transfer.sure = transfer.sure and page.settled
-        transfer.durable = transfer.durable and page.durable and page.round >= partition.told_round
+        transfer.source_was_settled &= page.settled
+        transfer.source_was_durable &= page.durable and page.round >= partition.told_round
         peer = self._placement.name_of(sender)
         if partition.is_stale_round(page.round):
             partition.save_transfer(sender, transfer)
@@ -64,13 +64,13 @@ class PageMerger(Service):
         self._counters["transfers.pages"] += not should_pause
         effects: list[Effect] = []
         if skipped:
-            transfer.taken = False
+            transfer.skipped_nothing = False
             self._counters["transfers.skipped"] += len(skipped)
             fields = {"peer": peer, **fields_of_key(skipped[0]), "count": len(skipped), "reason": "malformed"}
             effects.append(LogEvent("transfer.skipped", fields, "warning"))
         if page.last and not should_pause:
-            should_pause = not transfer.taken
-            transfer = Transfer() if should_pause else replace(transfer, whole=True)
+            should_pause = not transfer.skipped_nothing
+            transfer = Transfer() if should_pause else replace(transfer, is_complete=True)
         partition.save_transfer(sender, transfer)
         return should_pause, effects
 
@@ -81,10 +81,10 @@ class PageMerger(Service):
         known = self._replica.copies([key for key, _ in page.records])
         for key, encoded in page.records:
             if not _is_next(key, page.partition, transfer, self._placement):
-                transfer.sure = transfer.durable = False
+                transfer.source_was_settled = transfer.source_was_durable = False
                 continue
             if self._placement.is_misplaced(key):  # The source relocates it, but may first need this transfer to end.
-                transfer.sure = transfer.durable = False
+                transfer.source_was_settled = transfer.source_was_durable = False
                 transfer.after = key
                 continue
             result = self._replica.merge(0, key, encoded, page.round, known)

@@ -11,16 +11,18 @@ from zdynamo.core.ring.placement import Placement
 def completed_transfers(partition: Partition, placement: Placement) -> list[Transfer]:
     """Return the transfers from other owners that have reached their last page."""
     others = (owner for owner in placement.readers[partition.number] if owner != placement.me)
-    return [transfer for transfer in map(partition.transfer_from, others) if transfer.whole]
+    return [transfer for transfer in map(partition.transfer_from, others) if transfer.is_complete]
 
 
 def has_all_writes(partition: Partition, placement: Placement, w: int) -> bool:
     """Return True if the transfers from settled owners include every write that `w` replicas acknowledged."""
     if partition.taken_under and not partition.is_stale:
         before = partition.transfer_from(placement.predecessor(partition.number) or "")
-        if before.whole and before.sure and before.taken:
+        if before.is_complete and before.source_was_settled and before.skipped_nothing:
             return True
-    sources = sum(each.sure and each.taken for each in completed_transfers(partition, placement))
+    sources = sum(
+        each.source_was_settled and each.skipped_nothing for each in completed_transfers(partition, placement)
+    )
     return sources >= _sources_needed(partition, placement, w)
 
 
@@ -54,7 +56,9 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
 
 def _has_durable_sources(partition: Partition, placement: Placement, w: int) -> bool:
     """Count a source even if this node skipped some of its records, or if it lost its last writes in a power cut."""
-    sources = sum(each.sure or each.durable for each in completed_transfers(partition, placement))
+    sources = sum(
+        each.source_was_settled or each.source_was_durable for each in completed_transfers(partition, placement)
+    )
     return sources >= _sources_needed(partition, placement, w)
 
 
