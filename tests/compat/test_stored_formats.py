@@ -21,7 +21,16 @@ from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.records import convergent, dots, lifetimes, markers, receipts
 from zdynamo.core.records.record import Record, Sibling, VersionVector
 from zdynamo.core.records.register import Register
-from zdynamo.core.replica import damage, hints, partitions, quarantine, startup_check, tombstones, votes
+from zdynamo.core.replica import (
+    damage,
+    hints,
+    partitions,
+    quarantine,
+    recovery_reasons,
+    startup_check,
+    tombstones,
+    votes,
+)
 from zdynamo.core.replica.time_queue import TimeQueue
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.core.tombstone_gc import relocation
@@ -113,6 +122,23 @@ def test_stored_fields_keep_their_names_and_order(struct):
     fields = struct._fields if issubclass(struct, tuple) else struct.__struct_encode_fields__
 
     assert " ".join(fields) == STORED_FIELDS[struct]
+
+
+def test_stored_recovery_reasons_keep_their_texts():
+    texts = {name: text for name, text in vars(recovery_reasons).items() if name.isupper()}
+
+    assert texts == {
+        "LOST_DISK": "its disk was lost",
+        "OLD_STORE": "its store is an old copy",
+        "OLD_DIRECTORY": "its data folder is an old copy",
+        "COPIED": "its store was copied or moved: it may be an old copy",
+        "LOST_WRITES": "its store lost committed writes: check the disk",
+        "DAMAGED": "part of its store was damaged",
+        "POWER_CUT": "its machine went down before all was on disk",
+        "STALE_PARTITION": "a stale replica was restored",
+        "REPLACED_MEMBER": "it took over the place of a member",
+        "NEW_OWNER": "this node takes them over",
+    }
 
 
 def test_internal_keys_and_stored_enums_keep_their_values():

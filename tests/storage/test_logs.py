@@ -8,7 +8,8 @@ import pytest
 
 from zdynamo.config.options import StorageSettings
 from zdynamo.core.records.dots import Dots
-from zdynamo.core.replica.startup_check import POWER_CUT, StartupCheck
+from zdynamo.core.replica.recovery_reasons import POWER_CUT
+from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.errors import StoreDamaged
 from zdynamo.storage import open_store

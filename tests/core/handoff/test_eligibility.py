@@ -6,7 +6,7 @@ from support.fallbacks import RECORD, NodeOfFive, hint_targets
 from support.nodes import PARTITIONS, LoneNode, put, responses, sent, view
 
 from zdynamo.core.events import Effect, Send, ViewChanged
-from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT
+from zdynamo.core.replica.recovery_reasons import OLD_DIRECTORY, POWER_CUT
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica

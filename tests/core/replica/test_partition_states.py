@@ -6,7 +6,7 @@ from typing import get_args
 import pytest
 
 from zdynamo.core.replica.partitions import CHANGES, Partition, State, Transfer
-from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
+from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, POWER_CUT
 from zdynamo.core.store import Store
 from zdynamo.storage.memory import MemoryStore
 

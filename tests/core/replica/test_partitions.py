@@ -4,8 +4,8 @@ import pytest
 from support.nodes import layout_changing, placement_owning, view
 from support.records import record
 
-from zdynamo.core.replica.partitions import TAKES_OVER, TOOK_OVER, Partitions, Transfer
-from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, POWER_CUT
+from zdynamo.core.replica.partitions import Partitions, Transfer
+from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, NEW_OWNER, POWER_CUT, REPLACED_MEMBER
 from zdynamo.core.ring.layout import amended, at_rest, build_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
@@ -25,7 +25,8 @@ def recovering(store: Store, *owned: int, recovery_reason: str = LOST_DISK) -> P
 
 
 @pytest.mark.parametrize(
-    ("took_over", "recovery_reason", "reason"), [(False, "", ""), (True, "", TOOK_OVER), (False, LOST_DISK, LOST_DISK)]
+    ("took_over", "recovery_reason", "reason"),
+    [(False, "", ""), (True, "", REPLACED_MEMBER), (False, LOST_DISK, LOST_DISK)],
 )
 def test_an_owned_partition_is_settled_unless_data_may_be_lost(
     took_over: bool, recovery_reason: str, reason: str
@@ -155,7 +156,7 @@ def test_an_incoming_owner_lacks_the_whole_partition() -> None:
     partitions.adopt(RECEIVER)
 
     assert partitions.recovering == TAKEN
-    assert {partitions[number].reason for number in TAKEN} == {TAKES_OVER}
+    assert {partitions[number].reason for number in TAKEN} == {NEW_OWNER}
     assert len(TAKEN) == 12  # a quarter of 16 partitions with 3 copies each
 
 

@@ -5,7 +5,8 @@ from msgspec import msgpack
 
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.replica import startup_check
-from zdynamo.core.replica.startup_check import COPIED, LOST_DISK, LOST_WRITES, OLD_STORE, POWER_CUT, StartupCheck
+from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, LOST_WRITES, OLD_STORE, POWER_CUT
+from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.simulation.disk import SimulatedStore
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from fault_tests.faults.power import why_no_power_cuts
 
-from zdynamo.core.replica.startup_check import POWER_CUT
+from zdynamo.core.replica.recovery_reasons import POWER_CUT
 
 CHAOS = Path(__file__).parents[3] / "tools" / "chaos.py"
 PLAN = """

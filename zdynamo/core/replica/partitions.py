@@ -26,14 +26,20 @@ from msgspec import Struct, field, msgpack
 
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.merkle import MerkleTree
-from zdynamo.core.replica.startup_check import DAMAGED, LOST_DISK, POWER_CUT
+from zdynamo.core.replica.recovery_reasons import (
+    DAMAGED,
+    NEW_OWNER,
+    POWER_CUT,
+    REPLACED_MEMBER,
+    is_empty_start,
+    may_lack_fsynced_data,
+)
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, Store, load_state
 from zdynamo.keyspace import PREFIX_BYTES, partition_range
 from zdynamo.protocol.cluster import NodeId
 
 KEY = OWN_KEYS + b"partition"  # Followed by the partition number.
-TAKES_OVER = "this node takes them over"
 
 State = Literal["settled", "comparing", "quarantining", "quarantined", "dropping", "restoring"]
 CHANGES: Mapping[State, frozenset[State]] = MappingProxyType(
@@ -116,6 +122,21 @@ class Partition:
         return self.state not in ("settled", "comparing")
 
     @property
+    def started_empty(self) -> bool:
+        """True while the partition recovers because its owner has started without its data."""
+        return is_empty_start(self.reason)
+
+    @property
+    def is_newly_owned(self) -> bool:
+        """True while the partition is copied because a layout has assigned it to this node."""
+        return self.reason == NEW_OWNER
+
+    @property
+    def had_only_power_cut(self) -> bool:
+        """True while the partition recovers from a power cut, and from nothing more severe."""
+        return self.reason == POWER_CUT
+
+    @property
     def has_owned_records(self) -> bool:
         """True if this node may store records as a present or former owner, and not only as a fallback."""
         return self.owned or self.left_over
@@ -123,7 +144,7 @@ class Partition:
     @property
     def knows_round(self) -> bool:
         """True if the tombstone GC round is reliable. Rounds are fsynced, so a power cut does not affect them."""
-        return self.state == "settled" or (self.state == "comparing" and self.reason == POWER_CUT)
+        return self.state == "settled" or (self.state == "comparing" and self.had_only_power_cut)
 
     @property
     def register_digest(self) -> int | None:
@@ -153,7 +174,7 @@ class Partition:
     def take_over(self, layout: int) -> None:
         """Start copying the partition from its owners, discarding the progress of earlier transfers."""
         self.taken_under = layout
-        self.start_recovery(TAKES_OVER)
+        self.start_recovery(NEW_OWNER)
 
     def continue_takeover(self, layout: int) -> None:
         """Continue copying a newly assigned partition under the next layout, keeping the progress so far."""
@@ -230,7 +251,7 @@ class Partition:
         self._transition("settled")
         if not had_no_source:
             self.retry_reason = ""
-        elif self.reason != POWER_CUT or not self.retry_reason:  # An earlier reason may still have to count as a loss.
+        elif not (self.had_only_power_cut and self.retry_reason):  # An earlier reason may still lead to a loss.
             self.retry_reason = self.reason
         self.reason, self.transfers, self.told_round = "", {}, 0
         self._save(synced=True)
@@ -261,7 +282,7 @@ class Partition:
 
     def _reset_transfers(self, reason: str) -> None:
         """Reset all transfers and record the reason. An earlier reason stays, except a power cut, the least severe."""
-        if self.reason in ("", POWER_CUT):
+        if not may_lack_fsynced_data(self.reason):
             self.reason = reason
         self.transfers = {}
 
@@ -271,8 +292,6 @@ class Partition:
 
 
 LAYOUT_KEY = OWN_KEYS + b"layout"
-TOOK_OVER = "it took over the place of a member"
-EMPTY_STARTS = (LOST_DISK, TOOK_OVER)  # The reasons for which a member starts without its data.
 
 
 class _NodeState(Struct, array_like=True):
@@ -299,7 +318,7 @@ class Partitions(dict[int, Partition]):
             self[number] = Partition(store, number, msgpack.decode(encoded, type=SavedPartition))
         self._node_state = load_state(store, LAYOUT_KEY, _NodeState)
         self._confirmed: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
-        if recovery_reason and not (recovery_reason == POWER_CUT and self._node_state.reason):
+        if may_lack_fsynced_data(recovery_reason) or (recovery_reason and not self._node_state.reason):
             self._node_state.reason = recovery_reason
             self._save()
 
@@ -331,7 +350,7 @@ class Partitions(dict[int, Partition]):
         if known.cluster != cluster:  # The node has left another cluster, which had no data.
             known = _NodeState(reason=known.reason, rounds_lost=known.rounds_lost)
         took_over = placement.view.took_over and not known.layout
-        reason = known.reason or (TOOK_OVER if took_over else "")
+        reason = known.reason or (REPLACED_MEMBER if took_over else "")
         was_owned = set(known.owned)
         owned = tuple(index for index, owners in enumerate(placement.writers) if placement.me in owners)
         for number in was_owned.union(index for index, partition in self.items() if partition.owned).difference(owned):
@@ -340,13 +359,13 @@ class Partitions(dict[int, Partition]):
             self[number].own()
             if self[number].retry_reason and known.layout != placement.layout:  # New owners may have the data.
                 self[number].start_recovery(self[number].retry_reason)
-            if reason in EMPTY_STARTS and placement.me in placement.readers[number]:  # The partition is not new here.
+            if is_empty_start(reason) and placement.me in placement.readers[number]:  # The partition is not new here.
                 self[number].start_recovery(reason)
             if not placement.is_first:
                 self._update_takeover(self[number], number in was_owned, placement, before)
         if known is not self._node_state or reason or known.layout != placement.layout:
             joined = not known.layout and not (placement.is_first and placement.me in placement.layout_members)
-            lost = known.rounds_lost or took_over or joined or reason not in ("", POWER_CUT)  # Rounds are fsynced.
+            lost = known.rounds_lost or took_over or joined or may_lack_fsynced_data(reason)
             self._node_state = _NodeState(cluster, placement.layout, owned, rounds_lost=lost)
             self._save()
         if reason:
@@ -367,7 +386,7 @@ class Partitions(dict[int, Partition]):
             elif started_in != placement.layout:
                 partition.take_over(placement.layout)
         elif not was_owned:  # The node missed the layouts under which it should have copied the partition.
-            partition.start_recovery(TAKES_OVER)
+            partition.start_recovery(NEW_OWNER)
         elif started_in:
             partition.complete_takeover()
 

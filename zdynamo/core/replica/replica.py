@@ -34,7 +34,7 @@ from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.replica.quarantine import Quarantine
-from zdynamo.core.replica.startup_check import POWER_CUT
+from zdynamo.core.replica.recovery_reasons import may_lack_fsynced_data
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement
@@ -102,7 +102,7 @@ class Replica:
         """
         self.store = store
         self.partitions = Partitions(store, recovery_reason=recovery_reason)
-        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=recovery_reason not in ("", POWER_CUT))
+        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=may_lack_fsynced_data(recovery_reason))
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
         self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_reason))

@@ -14,17 +14,10 @@ from msgspec import Struct, msgpack
 
 from zdynamo.core.records.dots import COUNTER_KEY
 from zdynamo.core.replica.damage import load_damage
+from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, LOST_WRITES, OLD_STORE, POWER_CUT
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store, load_state
 
 KEY = OWN_KEYS + b"session"
-# Reasons are stored with the partition states and compared after a restart, so their text must not change.
-LOST_DISK = "its disk was lost"
-OLD_STORE = "its store is an old copy"
-OLD_DIRECTORY = "its data folder is an old copy"
-COPIED = "its store was copied or moved: it may be an old copy"
-LOST_WRITES = "its store lost committed writes: check the disk"
-DAMAGED = "part of its store was damaged"
-POWER_CUT = "its machine went down before all was on disk"
 
 
 class _SavedSession(Struct, array_like=True):

@@ -30,8 +30,9 @@ from zdynamo.core.events import Effect, LogEvent, Send
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.record import decode_stored
-from zdynamo.core.replica.partitions import EMPTY_STARTS, TAKES_OVER, Partition
-from zdynamo.core.replica.startup_check import OLD_DIRECTORY, POWER_CUT, StartupCheck
+from zdynamo.core.replica.partitions import Partition
+from zdynamo.core.replica.recovery_reasons import OLD_DIRECTORY, STALE_PARTITION
+from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.job import Job
 from zdynamo.core.timers import NEVER
@@ -52,7 +53,6 @@ from zdynamo.protocol.cluster import NodeId
 
 HANDSHAKE_POLL_MS = 100  # Polling interval while a peer's handshake is incomplete.
 ROUND_MAX = 2**53  # Higher reaping rounds cannot occur in practice and are ignored.
-STALE_PARTITION = "a stale replica was restored"
 
 
 class Request(NamedTuple):
@@ -158,7 +158,7 @@ class PartitionTransfers(Service):
         if message.layout != placement.layout:
             return [*effects, Send(sender, empty_page(message, placement))]
         partition = self._partitions[message.partition]
-        if partition.reason in EMPTY_STARTS and sender in placement.readers[partition.number]:
+        if partition.started_empty and sender in placement.readers[partition.number]:
             # An owner that recovers from this empty copy proves nothing to it, even if it settles first.
             partition.save_transfer(sender, replace(partition.transfer_from(sender), source_was_settled=False))
         page = page_for(message, placement, self._replica, self._limits.page_bytes, self._throttle.transfers)
@@ -201,7 +201,7 @@ class PartitionTransfers(Service):
         reached.add(self._placement.me)
         readable = (
             each.state == "comparing"
-            and each.reason == POWER_CUT
+            and each.had_only_power_cut
             and reached.issuperset(self._placement.readers[each.number])
             for each in self._queue
             if not each.taken_under
@@ -324,7 +324,7 @@ class PartitionTransfers(Service):
 
     def _settle(self, partition: Partition) -> list[Effect]:
         """Mark a partition as recovered once its transfers are complete and its stale copy has left the quarantine."""
-        is_old_copy = partition.has_owned_records and partition.reason not in (*EMPTY_STARTS, TAKES_OVER)
+        is_old_copy = partition.has_owned_records and not (partition.started_empty or partition.is_newly_owned)
         has_returned = is_old_copy and partition.is_unshared  # It may have keys that were deleted after a loss.
         unproven = {
             each.name

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from zdynamo.core.background.timing import RETRY_MS
 from zdynamo.core.context import NodeContext
-from zdynamo.core.replica.partitions import EMPTY_STARTS, Partition
+from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.push import PushJob
 from zdynamo.protocol.cluster import NodeId
@@ -50,7 +50,7 @@ class Losses(PushJob):
             self._record_new(partition)
         if partition.is_unshared:
             self._store.damaged_stores.keep()
-        if is_loss and partition.reason in EMPTY_STARTS and not partition.emptied_at_ms:
+        if is_loss and partition.started_empty and not partition.emptied_at_ms:
             partition.mark_emptied(self._clock.wall_ms)
             self._emptied.append(partition)
 

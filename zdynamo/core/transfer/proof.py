@@ -3,8 +3,7 @@
 Any N-W+1 owners include one that has acknowledged a given write, unless owners have lost it (`losses.py`).
 """
 
-from zdynamo.core.replica.partitions import EMPTY_STARTS, Partition, Transfer
-from zdynamo.core.replica.startup_check import POWER_CUT
+from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.ring.placement import Placement
 
 
@@ -43,15 +42,15 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
 
     Buckets with W=1 do not count. Each of their recoveries is unproven, and `can_discard_stale` keeps their records.
     """
-    if not partition.owned or partition.reason == POWER_CUT:
+    if not partition.owned or partition.had_only_power_cut:
         return False
-    if len(placement.layout_members) == 1 and partition.reason not in EMPTY_STARTS:
+    if len(placement.layout_members) == 1 and not partition.started_empty:
         return False  # The layout may be as old as the copy. The recovery is repeated under the next one.
     w = max(2, w_min)
     if has_all_writes(partition, placement, w):
         return False
     # A detached disk may even have the writes that the sources lost in a power cut.
-    return partition.reason in EMPTY_STARTS or not _has_durable_sources(partition, placement, w)
+    return partition.started_empty or not _has_durable_sources(partition, placement, w)
 
 
 def _has_durable_sources(partition: Partition, placement: Placement, w: int) -> bool:
