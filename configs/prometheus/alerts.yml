@@ -278,7 +278,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} started empty while other owners had lost data, so keys may be missing"
-          action: Reattach the disks or restore backups, as in docs/operations/reattach-disks.md. Otherwise this ends after 24 hours.
+          action: Reattach the disks or restore backups from before the empty start, as in docs/operations/reattach-disks.md. Otherwise this ends after 24 hours.
 
       - alert: ZdynamoDamagedStoreKept
         expr: zdynamo_store_damaged_kept > 0

@@ -124,32 +124,118 @@ def test_a_disk_that_returns_before_any_reaping_also_warns_of_deleted_keys():
     assert any("deleted keys may reappear" in notice for notice in describe(simulation, "a").notices)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", "abc")
-def test_a_disk_that_a_blackout_left_unmounted_returns_the_writes_that_the_others_lost(name):
+def black_out(simulation, *, emptied):
+    """Cut the power of all nodes, restart some of them empty, and return the disks that all had."""
+    for name in simulation.disks:
+        simulation.cut_power(name)
+    return swap(simulation, simulation.disks | {name: Disk() for name in emptied})
+
+
+def sync_disks(simulation):
+    for disk in simulation.disks.values():
+        disk.store.sync()
+
+
+@pytest.mark.parametrize("has_earlier_loss", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("name", ["a", pytest.param("c", marks=pytest.mark.slow)])
+def test_a_blackout_and_one_empty_start_raise_no_alert_and_revive_no_key(name, has_earlier_loss):
     simulation = small_cluster()
-    for key in (b"first", b"k"):  # The first write of a process is fsynced.
-        put(simulation, name, key, b"v", w=3)
-    for other in sorted(set("abc") - {name}):
-        simulation.cut_power(other)
-        assert not stored_values(simulation, other, b"k")
-    disk = swap(simulation, simulation.disks | {name: Disk()})[name]
-    advance_rounds(simulation)
-    assert alerting(simulation) == [name]
+    if has_earlier_loss:
+        run_empty(simulation, "ab")
+    put(simulation, "a", b"k", b"v", w=3)
+    backup = back_up(simulation, name)
+    delete_and_reap(simulation, b"k")
 
-    swap(simulation, {name: disk})
+    black_out(simulation, emptied=name)
+    assert name not in alerting(simulation)
+    swap(simulation, {name: backup})
 
-    assert values(get(simulation, "a", b"k")) == {b"v"}
+    assert type(get(simulation, "b", b"k", r=3)) is Absent
 
 
 @pytest.mark.slow
-def test_finalizing_notifies_an_owner_whose_earlier_release_ignored_a_loss():
+def test_a_blackout_and_one_empty_start_keep_fsynced_writes_and_votes():
+    simulation = small_cluster()
+    create_stock(simulation)
+    simulation.network.isolate("c", "abc")
+    put(simulation, "a", b"k", b"v")
+    sync_disks(simulation)
+    increment(simulation, b"milk")
+    simulation.network.heal()
+    assert not stored_values(simulation, "c", b"k")
+
+    disks = black_out(simulation, emptied="a")
+    advance_rounds(simulation)
+    swap(simulation, {"a": disks["a"]})
+    simulation.run_until(lambda: not any(all_vote(simulation)))
+
+    assert simulation.nodes["a"].node.counters["partitions.quarantined"] == 1
+    assert [stored_values(simulation, name, b"k") for name in "abc"] == [{b"v"}] * 3
+    assert read_stock(simulation, b"milk") is Found
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_earlier_loss", [True, False])
+def test_a_blackout_and_two_empty_starts_alert_and_a_disk_returns_even_what_the_survivor_lost(has_earlier_loss):
+    simulation = small_cluster()
+    if has_earlier_loss:
+        run_empty(simulation, "ab")
+    for key in (b"first", b"k"):  # The first write of a process is fsynced.
+        put(simulation, "a", key, b"v", w=3)
+    simulation.disks["a"].store.sync()
+
+    disks = black_out(simulation, emptied="ab")
+    advance_rounds(simulation)
+    assert alerting(simulation) == ["a", "b"]
+    assert type(get(simulation, "c", b"k", r=3)) is Absent
+    swap(simulation, {"a": disks["a"]})
+
+    assert [stored_values(simulation, name, b"k") for name in "abc"] == [{b"v"}] * 3
+
+
+@pytest.mark.parametrize("has_blackout", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_an_empty_owner_alerts_although_another_has_settled_and_shared_before_it_fetches(has_blackout):
+    simulation = small_cluster()
+    for name in "ab":
+        simulation.kill(name)
+        simulation.disks[name] = Disk()
+        simulation.start(name, "c")
+    simulation.disks["b"].store.disk_space = "none"  # It serves pages, but fetches none.
+    first = simulation.nodes["a"].node.replica.partitions[0]
+    simulation.run_until(lambda: first.loss_at_ms and not first.is_unshared)
+    assert simulation.nodes["b"].node.replica.partitions.recovering == [0]
+
+    simulation.disks["b"].store.disk_space = "enough"
+    if has_blackout:
+        sync_disks(simulation)
+        black_out(simulation, emptied="")
+    simulation.run_until(lambda: all(each.is_settled for each in partitions_of(simulation)))
+
+    assert alerting(simulation) == ["a", "b"]
+
+
+def cluster_at_level_5():
     simulation = Simulation(seed=1, partitions=1, min_members=3)
     simulation.bootstrap_level = FeatureLevel(5, 5)
     simulation.start("a")
     for name in "bc":
         simulation.start(name, "a")
     simulation.run_until(lambda: all_own(simulation))
+    return simulation
+
+
+@pytest.mark.slow
+def test_a_blackout_and_one_empty_start_alert_while_owners_may_run_a_release_that_reports_no_loss():
+    simulation = cluster_at_level_5()
+
+    black_out(simulation, emptied="a")
+
+    assert alerting(simulation) == ["a"]
+
+
+@pytest.mark.slow
+def test_finalizing_notifies_an_owner_whose_earlier_release_ignored_a_loss():
+    simulation = cluster_at_level_5()
     run_empty(simulation, "ab")
     partition = simulation.nodes["c"].node.replica.partitions[0]
     partition.record_loss(0, is_unshared=False)
@@ -256,9 +342,7 @@ def test_a_new_cluster_a_join_one_lost_disk_and_a_blackout_are_no_loss(w):
     put(simulation, "a", b"k", b"v")
     join(simulation)
     run_empty(simulation, "b")
-    for name in simulation.disks:
-        simulation.cut_power(name)
-    swap(simulation, dict(simulation.disks))
+    black_out(simulation, emptied="")
 
     assert alerting(simulation) == []
     assert {partition.loss_at_ms for partition in partitions_of(simulation)} == {0}

@@ -26,7 +26,7 @@ def recovering(store: Store, *owned: int, recovery_reason: str = LOST_DISK) -> P
 
 @pytest.mark.parametrize(
     ("took_over", "recovery_reason", "reason"),
-    [(False, "", ""), (True, "", REPLACED_MEMBER), (False, LOST_DISK, LOST_DISK)],
+    [(False, "", ""), (True, "", REPLACED_MEMBER), (True, POWER_CUT, REPLACED_MEMBER), (False, LOST_DISK, LOST_DISK)],
 )
 def test_an_owned_partition_is_settled_unless_data_may_be_lost(
     took_over: bool, recovery_reason: str, reason: str

@@ -563,6 +563,17 @@ def test_a_source_recovering_from_a_power_failure_reports_that_its_older_data_is
     assert (page.settled, page.durable) == (False, True)
 
 
+@pytest.mark.parametrize("is_unshared", [True, False])
+def test_a_copy_is_a_durable_source_only_once_it_has_shared_its_loss(is_unshared: bool) -> None:
+    node = LoneNode(view())
+    node.node.replica.partitions[3].record_loss(1, is_unshared=is_unshared)
+
+    effects = node.receive("b", FetchPartition(9, 3, b"", PAGE_BYTES, round=0, layout=1))
+
+    (page,) = [each.message for each in effects if isinstance(each, Send) and isinstance(each.message, PartitionPage)]
+    assert (page.settled, page.durable) == (True, not is_unshared)
+
+
 # Stale replicas
 
 

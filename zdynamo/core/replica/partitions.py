@@ -61,7 +61,7 @@ class Transfer(Struct, array_like=True):
     source_was_settled: bool = field(default=True, name="sure")  # Throughout the transfer.
     is_complete: bool = field(default=False, name="whole")
     skipped_nothing: bool = field(default=True, name="taken")
-    # The source had all writes of the stale local copy, as a round's fsync includes earlier writes.
+    # The source lacked no fsynced write. That covers a stale local copy, as a round's fsync includes earlier writes.
     source_was_durable: bool = field(default=True, name="durable")
 
 
@@ -109,7 +109,7 @@ class Partition:
         self.left_over = saved.left_over  # Records may remain from when this node was an owner.
         self.loss_at_ms = saved.loss_at_ms  # The wall time of the latest known loss (see `transfer/losses.py`), or 0.
         self.is_unshared = saved.is_unshared  # The other owners may have lost records that this copy has.
-        self.emptied_at_ms = saved.emptied_at_ms  # When this store, which started empty, settled after a loss, or 0.
+        self.emptied_at_ms = saved.emptied_at_ms  # When this store, which started empty, was part of a loss, or 0.
         self.has_stale_registers = False  # Derived from the quarantine; see `linearizable/stale_registers.py`.
 
     @property
@@ -350,7 +350,7 @@ class Partitions(dict[int, Partition]):
         if known.cluster != cluster:  # The node has left another cluster, which had no data.
             known = _NodeState(reason=known.reason, rounds_lost=known.rounds_lost)
         took_over = placement.view.took_over and not known.layout
-        reason = known.reason or (REPLACED_MEMBER if took_over else "")
+        reason = REPLACED_MEMBER if took_over and not may_lack_fsynced_data(known.reason) else known.reason
         was_owned = set(known.owned)
         owned = tuple(index for index, owners in enumerate(placement.writers) if placement.me in owners)
         for number in was_owned.union(index for index, partition in self.items() if partition.owned).difference(owned):

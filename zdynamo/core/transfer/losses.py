@@ -1,4 +1,4 @@
-"""Keeps the data that returns after a *loss*: a recovery from too few owners that had their data.
+"""Keeps the data that returns after a *loss*: a recovery from too few owners that had their fsynced data.
 
 After a loss, a key that the owners lack may have been lost instead of deleted, so they cannot justify discarding a
 stale copy. One rule protects such a copy:
@@ -48,11 +48,19 @@ class Losses(PushJob):
         """Record the loss, if any, of a partition that is about to settle."""
         if is_loss:
             self._record_new(partition)
+            self._alert_if_started_empty(partition)
         if partition.is_unshared:
             self._store.damaged_stores.keep()
-        if is_loss and partition.started_empty and not partition.emptied_at_ms:
-            partition.mark_emptied(self._clock.wall_ms)
-            self._emptied.append(partition)
+
+    def on_push(self, sender: NodeId, partition: Partition, loss_at_ms: int) -> None:
+        """Handle the time of the latest loss in a peer's push.
+
+        If the peer has recovered at the same time as this copy, the loss concerns both. Later pages would not show
+        that, because the peer is a durable source again after its push.
+        """
+        self.on_peer_loss(partition, loss_at_ms)
+        if loss_at_ms and not partition.transfer_from(sender).source_was_settled:
+            self._alert_if_started_empty(partition)
 
     def on_peer_loss(self, partition: Partition, loss_at_ms: int) -> None:
         """Handle the time of the latest loss that a peer knows of."""
@@ -112,6 +120,11 @@ class Losses(PushJob):
     def _unshared(self) -> list[Partition]:
         """Return the partitions to push. `PartitionCleanup` hands off those that this node no longer owns."""
         return [partition for partition in self._partitions.values() if partition.is_unshared and partition.owned]
+
+    def _alert_if_started_empty(self, partition: Partition) -> None:
+        if partition.started_empty and not partition.emptied_at_ms:
+            partition.mark_emptied(self._clock.wall_ms)
+            self._emptied.append(partition)
 
     def _record_new(self, partition: Partition) -> None:
         self._record(partition, max(self._clock.wall_ms, partition.loss_at_ms + 1), is_unshared=True)

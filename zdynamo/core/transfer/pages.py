@@ -34,9 +34,10 @@ def page_for(
         return PartitionPage(message.request, number, settled, round, (), last=False, layout=placement.layout)
     stored = replica.store.scan(*partition_range(number, after))
     records, last, reached = read_page(stored, message.ranges, min(message.bytes_max, page_bytes), account)
+    is_durable = partition.knows_round and not partition.is_unshared  # An unshared copy may have just started empty.
     return PartitionPage(
         message.request, number, settled, round, records, last, placement.layout,
-        durable=partition.knows_round, reached=reached, loss_at_ms=partition.loss_at_ms,
+        durable=is_durable, reached=reached, loss_at_ms=partition.loss_at_ms,
     )  # fmt: skip
 
 

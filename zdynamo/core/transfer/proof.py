@@ -5,6 +5,7 @@ Any N-W+1 owners include one that has acknowledged a given write, unless owners 
 
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.levels import LOSSES_LEVEL
 
 
 def completed_transfers(partition: Partition, placement: Placement) -> list[Transfer]:
@@ -41,6 +42,7 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
     """Return True if this recovery may lack writes that a detached disk or a backup still has.
 
     Buckets with W=1 do not count. Each of their recoveries is unproven, and `can_discard_stale` keeps their records.
+    Nor do the unsynced writes that the sources lost in a power cut.
     """
     if not partition.owned or partition.had_only_power_cut:
         return False
@@ -49,8 +51,9 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
     w = max(2, w_min)
     if has_all_writes(partition, placement, w):
         return False
-    # A detached disk may even have the writes that the sources lost in a power cut.
-    return partition.started_empty or not _has_durable_sources(partition, placement, w)
+    if partition.started_empty and placement.level < LOSSES_LEVEL:
+        return True  # A source with an earlier release may have started empty too, and would not report that.
+    return not _has_durable_sources(partition, placement, w)
 
 
 def _has_durable_sources(partition: Partition, placement: Placement, w: int) -> bool:
