@@ -88,6 +88,7 @@ class AccidentRun(ProductionRun):
         disks = {name: self.simulation.disks[name] for name in victims}
         self.simulation.network.heal()
         if self._toss_coin():  # The mounts fail after a blackout.
+            self._workload.before_power_cut(emptied=set(victims))
             for name in survivors:
                 self.simulation.cut_power(name)
                 self._restart(name, self.simulation.disks[name], fault="power-cut")

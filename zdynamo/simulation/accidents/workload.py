@@ -8,10 +8,11 @@ from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_pu
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.quarantine import ROUND_BYTES
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, ChangeBucket, DataRequest, Found
 from zdynamo.protocol.request_types import SUCCESS_RESPONSES
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, place_of
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, owners_by_partition, place_of
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.trace import Line
 from zdynamo.simulation.run_base import RunResult
@@ -37,6 +38,8 @@ class AccidentWorkload:
         self._random = random
         self._result = result
         self._calls = 0
+        self._sent: dict[Key, bytes | None] = {}  # Like `labels`, but includes the calls in progress.
+        self._unsynced: set[tuple[Key, bytes]] = set()
 
     def make_random_calls(self) -> None:
         """Create a key and one that expires, and replace, delete or read an earlier key."""
@@ -71,13 +74,32 @@ class AccidentWorkload:
         judge = partial(self._judge_read, key, self.labels.pop(key), is_final=is_final)
         self.client.ask(make_get(key[1], key[0]), DEADLINE_MS, judge)
 
+    def before_power_cut(self, *, emptied: set[str]) -> None:
+        """Note the writes that no survivor has fsynced, unless several of their owners will start empty.
+
+        [exemption: unsynced]
+        """
+        simulation = self._simulation
+        owners = owners_by_partition(simulation)
+        stores = [disk.store for name, disk in simulation.disks.items() if name not in emptied]
+        for key, label in self._sent.items():
+            at = simulation.storage_key(*key)
+            emptied_owners = emptied.intersection(owners[partition_of_storage_key(at)])
+            if label is None or key[0] == LINEARIZABLE or len(emptied_owners) > 1:
+                continue
+            copies = [store.get_synced(at) for store in stores if _contains(store.get(at), label)]
+            if copies and not any(_contains(copy, label) for copy in copies):
+                self._unsynced.add((key, label))
+
     def forget_destroyed(self) -> None:
-        """Forget the deletes, and the writes that are on no attached disk.
+        """Forget the deletes, the writes that a power cut undid, and those that are on no attached disk.
 
         `on_commit` checks that no node has discarded such a write, so only the injected fault can have removed it.
         """
         self.labels = {
-            key: label for key, label in self.labels.items() if label is not None and self._is_stored(key, label)
+            key: label
+            for key, label in self.labels.items()
+            if label is not None and (key, label) not in self._unsynced and self._is_stored(key, label)
         }
 
     def on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
@@ -92,6 +114,8 @@ class AccidentWorkload:
             before = self._simulation.disks[name].store.get_committed(changed)
             if changed != storage_key and not stored and staged.get(storage_key):
                 self._result.coverage["records restored from quarantine"] += 1
+            if changed != storage_key and (key, label) in self._unsynced:
+                continue
             if label is not None and _contains(before, label) and not self._is_stored(key, label):
                 description = f"{name} discarded the last copy of a write at {self._simulation.time_ms} ms"
                 self._result.violations.append(Violation("last-copy", description, key))
@@ -109,6 +133,7 @@ class AccidentWorkload:
                 self.labels[key] = label
 
         self.labels.pop(key, None)
+        self._sent[key] = label
         self.client.ask(request, DEADLINE_MS, record, only_at=address)
 
     def _judge_read(self, key: Key, label: bytes | None, outcome: Outcome, *, is_final: bool) -> None:
