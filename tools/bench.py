@@ -19,7 +19,8 @@ Run a benchmark. Use an otherwise idle machine.
   expiry        backlog of expired keys at the full write rate
   scrub         latency of requests during a scrub
   sessions      CPU time, fsyncs and latency while keys expire as fast as they are written
-  overload      requests at 50% and 120% of the capacity, during a compaction and a wave of expiries
+  service-level tail latency at 500 requests per second during background work and failures, compared with etcd
+  overload      goodput, retries and recovery of slow nodes at 50% to 200% of their capacity, compared with etcd
   balance       load balance of placement strategies
   scale         membership cost by cluster size
   capacity      cost of a request, and implied capacity, by cluster size
@@ -34,7 +35,6 @@ Run a benchmark. Use an otherwise idle machine.
   grow          effect of a joining node on clients
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
-  throttle      speed of a refill and an expiry wave under steady load, and the latency of the clients
   join-in-wave  progress of a join during a wave of expiries, under steady load
 
 The Redis gateway compared with Redis:
@@ -52,14 +52,16 @@ from harness.runner import dispatch
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "work.counts", "work.calls",
     "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions",
-    "volume.overload", "balance", "scale", "cluster_size.capacity", "cluster_size.double", "failures.availability",
-    "failures.web_sessions", "wide_area.sites", "consensus.linearizable", "consensus.locks", "watches.watch",
-    "ranges.ranges", "rebalance.grow", "rebalance.refill", "rebalance.drain", "rebalance.throttle",
-    "rebalance.join_in_wave", "redis_gateway.sentinel_clients", "redis_gateway.redis_benchmark",
-    "redis_gateway.idle_connections", "redis_gateway.redis_import",
+    "open_loop.service_level", "open_loop.overload", "balance", "scale", "cluster_size.capacity",
+    "cluster_size.double", "failures.availability", "failures.web_sessions", "wide_area.sites",
+    "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow",
+    "rebalance.refill", "rebalance.drain", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
+    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":
+    if sys.argv[1:2] == ["throttle"]:  # Its name until 0.7.
+        sys.argv[1] = "service-level"
     dispatch("benchmarks", MODULES)
     if sys.argv[1:] not in ([], ["-h"], ["--help"]):
         print(f"unknown command {sys.argv[1]!r}: run tools/bench.py --help for a list", file=sys.stderr)

@@ -1,9 +1,9 @@
-"""Small runs of `tools/bench.py overload`, `sessions` and `join-in-wave`."""
+"""Small runs of `tools/bench.py sessions` and `join-in-wave`."""
 
 import pytest
 from benchmarks.rebalance import join_in_wave
-from benchmarks.tables.background import BASELINE, tabulate_overload, tabulate_sessions
-from benchmarks.volume import overload, sessions
+from benchmarks.tables.background import BASELINE, tabulate_sessions
+from benchmarks.volume import sessions
 from msgspec.structs import replace
 
 ROW = sessions.Row(
@@ -15,17 +15,6 @@ ROW = sessions.Row(
 def small_nodes(monkeypatch):
     monkeypatch.setenv("ZDYNAMO_CLUSTER_PARTITIONS", "16")
     monkeypatch.setenv("ZDYNAMO_STORAGE_REAP_INTERVAL_MS", "100")
-
-
-def test_each_load_has_a_control_and_a_wave_that_ends_early_is_reported(small_nodes):
-    result = overload.run(overload.Options(keys=1_000, expiring=1, loads=[0.1, 1.2], seconds=0.3))
-
-    assert list(tabulate_overload(result)) == [
-        "Capacity",
-        *(f"{load}, {work}" for load in ("10%", "120%") for work in ("control", "compaction", "wave")),
-        "120%, control with at most 512 pending",
-    ]
-    assert result.problems == [overload.WAVE_ENDED]
 
 
 def test_a_join_that_outlasts_its_wave_is_reported(small_nodes):

@@ -69,7 +69,7 @@ def test_the_published_page_is_rendered_from_the_saved_results(tmp_path):
 def test_failed_requests_are_an_exact_sum_of_the_rounds(tmp_path):
     figures = {"6,000": {"p99, ms": [1.0, 2.0, 3.0], "Failed": [0.0, 0.0, 1_234.0]}}
 
-    page = report.write_page({"overload": report.Section("", 3, 0.0, figures)}, tmp_path)
+    page = report.write_page({"sessions": report.Section("", 3, 0.0, figures)}, tmp_path)
 
     assert "| 6,000 | 2 (1 to 3) | 1,234 |" in page.read_text()
 
@@ -131,7 +131,7 @@ def test_every_table_has_a_place_on_the_page():
     assert set(TABLES) <= set(report.SECTIONS)
 
 
-@pytest.mark.parametrize("name", ["failover", "routing", "compaction"])
+@pytest.mark.parametrize("name", ["failover", "routing", "compaction", "throttle"])
 def test_the_released_name_of_a_section_selects_its_successor(name):
     assert report.RENAMED[name] in report.SECTIONS
 
@@ -163,11 +163,11 @@ def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_e
 )
 def test_only_runs_of_the_same_source_and_machine_are_pooled(saved_source, source, environment, runs):
     first = report.Section("zdynamo 0.6.0, 2 cores, May 2027", 1, 1.0, source=saved_source)
-    result = report.Report({"throttle": replace(first, earlier=[first])})
+    result = report.Report({"service-level": replace(first, earlier=[first])})
 
-    result.add("throttle", report.Section(environment, 1, 1.0, source=source))
+    result.add("service-level", report.Section(environment, 1, 1.0, source=source))
 
-    assert len(result.sections["throttle"].runs) == runs
+    assert len(result.sections["service-level"].runs) == runs
 
 
 @pytest.mark.parametrize(("source", "method"), [("a", "2 runs"), ("", "2 runs, possibly of different commits")])

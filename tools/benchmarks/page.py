@@ -2,12 +2,11 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import chain
 from pathlib import Path
 from statistics import median
 from textwrap import fill
 
-from harness.output import draw_lines, format_figure
+from harness.output import draw_lines, format_figure, format_table
 from msgspec import Struct
 from msgspec.structs import astuple
 from peers import BASELINE, FSYNC, MEMORY, Comparison, Row, parse_row
@@ -17,14 +16,16 @@ from benchmarks.failures import web_sessions
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
-from benchmarks.rebalance.throttle import Result as ThrottleResult
+from benchmarks.open_loop.overload import Result as OverloadResult
+from benchmarks.open_loop.sections import render_overload, render_service_level
+from benchmarks.open_loop.service_level import Result as ServiceLevelResult
 from benchmarks.redis_gateway.idle_connections import Result as IdleResult
 from benchmarks.redis_gateway.redis_benchmark import Comparison as RateComparison
 from benchmarks.redis_gateway.redis_import import Result as ImportResult
 from benchmarks.redis_gateway.sentinel_clients import Comparison as SentinelComparison
 from benchmarks.redis_gateway.writers import INTERVAL_MS
 from benchmarks.tables import TABLES, summary
-from benchmarks.tables.failures import FAILED, FAULTS, count_failed
+from benchmarks.tables.failures import FAILED, FAULTS
 from benchmarks.tables.notes import NOTES
 from benchmarks.tables.table import Cell, Figures
 from benchmarks.volume import volume as large
@@ -43,8 +44,8 @@ COMMANDS = """The line in italics below a measurement gives its version, its rou
 date, and its name for this command:"""
 COMMAND = "```sh\nmake bench ARGS='--only NAME'\n```"
 COMMAND_EFFECT = """The command measures your checkout on your machine, and rewrites that section. `--rounds` and
-`--seconds` change the length of a measurement. `availability` and `throttle` keep all runs on one machine, including
-bad ones, until the source in `zdynamo/` changes."""
+`--seconds` change the length of a measurement. `availability`, `service-level` and `overload` keep all runs on one
+machine, including bad ones, until the source in `zdynamo/` changes."""
 AVAILABILITY = """`tools/bench.py availability` sends {rate:,} requests per second, half gets and half puts, while one
 of three nodes has failed. Latencies are in milliseconds and count from the intended send time. The late p99 covers the
 requests from {settling:g} s after the fault began. A request fails after an error or {deadline:g} s, and counts as
@@ -98,29 +99,6 @@ PEERS_ROWS = """Requests *in flight* share one pipelining client, whereas each *
 with one request. Unless a row names `Client` or `AsyncClient`, the clients are minimal load generators. Those two are
 compared with etcd's Python client aetcd, and with a minimal Redis client. The Redis gateway and HTTP rows use one
 gateway, and are compared with etcd's gRPC and JSON interfaces."""
-THROTTLE = """`tools/bench.py throttle` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends
-gets and puts of random keys at half of its maximum rate, regardless of the responses. Latencies are in milliseconds and
-count from the intended send time. The undisturbed figures are measured before the work, and include no compaction."""
-THROTTLE_SLOWDOWN = """The slowdown is the p99 divided by the undisturbed one, or by that of the control if the table
-has one. A control repeats the load of a wave for as long, on a new cluster without expiry. Its failed requests have
-their own rows. If it has any, the slowdown understates the effect of the wave."""
-THROTTLE_METHOD = """A refill lasts from the start of the emptied node's recovery to its end. A wave lasts from the
-expiry time until every node has removed all its keys, and its latencies cover only the periods in which keys were
-removed. On two cores, the client and the nodes use nearly all CPU time even when undisturbed. The worst
-latencies follow RocksDB compactions, which take CPU time from the client. Its calls then queue, and its garbage
-collector [prolongs the backlog](../operations/troubleshooting.md#an-asyncio-client-keeps-a-backlog). Calls can then
-fail, even in a control. The client keeps Python's default thresholds for garbage collection."""
-THROTTLE_ROWS = {
-    "ops_s": "Requests per second",
-    "idle_s": "Seconds when idle",
-    "loaded_s": "Seconds under load",
-    "undisturbed_p50_ms": "p50, undisturbed",
-    "p50_ms": "p50",
-    "undisturbed_p99_ms": "p99, undisturbed",
-    "p99_ms": "p99",
-    "control_p99_ms": "p99 of the control",
-}
-WORK = {"refill": "Refill of a lost disk", "expiry": "Wave of expiries"}
 LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
 acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts).
@@ -172,10 +150,9 @@ CHAPTERS = {  # The sections of each chapter, in the order of the page.
         "workloads", "sizes", "capacity-model", "capacity",
     ),
     "Sites": ("sites",),
-    "Data size": (
-        "volume", "ten-million", "throttle", "overload", "sessions", "expiry", "scrub", "reclaim", "large-values",
-        "large-counters",
-    ),
+    "Background work under load": ("service-level", "sessions", "scrub"),
+    "Compaction, expiry and overload": ("reclaim", "expiry", "overload"),
+    "Data size": ("volume", "ten-million", "large-values", "large-counters"),
     "Redis": ("sentinel", "redis", "import"),
     "Resources": ("idle-memory", "key-memory", "members", "monitoring"),
 }  # fmt: skip
@@ -199,7 +176,8 @@ class Section(Struct, omit_defaults=True):
     availability: FailureTable | None = None
     web: web_sessions.Comparison | None = None
     sites: SiteLatencies | None = None
-    throttle: ThrottleResult | None = None
+    service_level: ServiceLevelResult | None = None
+    overload: OverloadResult | None = None
     volume: large.Result | None = None
     redis_import: ImportResult | None = None
     earlier: list["Section"] = []  # Earlier runs that are pooled with this one, oldest first.
@@ -217,8 +195,8 @@ class Section(Struct, omit_defaults=True):
     @property
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.idle_connections
-        clients = self.availability or self.sentinel or self.web
-        result = comparison or clients or self.sites or self.throttle or self.volume or self.redis_import
+        clients = self.availability or self.sentinel or self.web or self.service_level or self.overload
+        result = comparison or clients or self.sites or self.volume or self.redis_import
         if result:
             return result.holds
         cells = ((column, cell) for row in self.figures.values() for column, cell in row.items())
@@ -228,9 +206,10 @@ class Section(Struct, omit_defaults=True):
     def method(self) -> str:
         duration = f" of {self.seconds:g} s" if self.seconds else ""
         if self.earlier:
-            runs = f"{len(self.runs)} runs{duration if self.availability else ''}"
+            count = sum(run.rounds for run in self.runs)
+            runs = f"{count} runs{duration if self.availability or self.overload else ''}"
             return runs if self.source else f"{runs}, possibly of different commits"
-        if self.watch or self.sites or self.throttle or self.redis_import:
+        if self.watch or self.sites or self.redis_import:
             return "one run"
         return f"one run{duration}" if self.rounds == 1 else f"{self.rounds} rounds{duration}"
 
@@ -244,7 +223,7 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     versions = {name: each.environment.split(", ")[0].removeprefix("zdynamo ") for name, each in sections.items()}
     blocks = ["# Benchmarks"]
     if rows := list(summary.summarize(rendered)):
-        blocks += [summary.describe(versions), _table(summary.HEADER, rows)]
+        blocks += [summary.describe(versions), format_table(summary.HEADER, rows)]
     blocks += [introduction, FIGURES, COMMANDS, COMMAND, COMMAND_EFFECT]
     for chapter, names in CHAPTERS.items():
         measured = {name: sections[name] for name in names if name in sections}
@@ -281,8 +260,11 @@ def _render(name: str, sections: dict[str, Section], folder: Path) -> Iterator[s
         yield from _web(section.web)
     elif section.sites:
         yield from _sites(section.sites)
-    elif section.throttle:
-        yield from _throttle([run.throttle for run in section.runs if run.throttle])
+    elif section.service_level:
+        yield from render_service_level([run.service_level for run in section.runs if run.service_level])
+    elif section.overload:
+        results = [run.overload for run in section.runs if run.overload]
+        yield from render_overload(results, folder, plot=f"{GENERATED}/{name}.svg")
     elif section.comparison:
         yield from _comparison(section.comparison)
     elif section.linearizable:
@@ -317,7 +299,7 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
             figures += [_format_field(rounds, name) for name in ("p50_ms", "p99_ms", "p999_ms", "late_p99_ms")]
             is_healthy_etcd = system.startswith("etcd") and row.fault == "none"
             rows.append([title.partition(",")[0] if is_healthy_etcd else title, FAULTS[row.fault], *figures])
-    yield _table(["System", "Fault", "Failed", "p50", "p99", "p99.9", "Late p99"], rows, labels=2)
+    yield format_table(["System", "Fault", "Failed", "p50", "p99", "p99.9", "Late p99"], rows, labels=2)
     yield AVAILABILITY_METHOD.format(delay=SLOW_MS / 2)
     yield AVAILABILITY_ETCD.format(retry_ms=table.etcd_retry_ms)
     if slow := [row for row in results if row.slow_puts_percent is not None]:
@@ -327,7 +309,7 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
 
 def _web(comparison: web_sessions.Comparison) -> Iterator[str]:
     yield from ("### Web applications", WEB.format(rate=comparison.rate, seconds=comparison.seconds))
-    yield from (_table(header, rows) for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()))
+    yield from (format_table(header, rows) for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()))
     if comparison.remark:
         yield comparison.remark
     yield WEB_METHOD.format_map(comparison.versions)
@@ -342,42 +324,10 @@ def _format_field(rounds: Iterable[Struct], name: str) -> str:
 
 def _sites(result: SiteLatencies) -> Iterator[str]:
     header, *rows = result.tabulate()
-    yield from ("### Several sites", SITES.format(samples=result.samples, **ROUND_TRIPS_MS), _table(header, rows))
+    yield from ("### Several sites", SITES.format(samples=result.samples, **ROUND_TRIPS_MS), format_table(header, rows))
     yield SITES_METHOD.format(version=result.etcd_version)
     yield SITES_REFILL.format(seconds=result.refill_s, keys=result.keys)
     yield from (f"Error: {problem}." for problem in result.problems)
-
-
-def _throttle(runs: list[ThrottleResult]) -> Iterator[str]:
-    yield from ("### Background work under load", THROTTLE.format(keys=runs[-1].keys))
-    results = [row for run in runs for row in run.results]
-    columns = {WORK[row.work]: [each for each in results if each.work == row.work] for row in results}
-    rows = [["Keys", *(f"{rounds[-1].keys:,}" for rounds in columns.values())]]
-    for name, title in THROTTLE_ROWS.items():
-        if any(getattr(row, name) is not None for row in results):
-            rows.append([title, *(_format_field(rounds, name) for rounds in columns.values())])
-    slowdowns = (
-        [row.p99_ms / (row.control_p99_ms or row.undisturbed_p99_ms) for row in rounds] for rounds in columns.values()
-    )
-    rows.append(["Slowdown", *map(format_figure, slowdowns)])
-    yield _table(["Measurement", *columns], [*rows, *_throttle_failures(runs)])
-    yield THROTTLE_SLOWDOWN
-    yield THROTTLE_METHOD
-
-
-def _throttle_failures(runs: list[ThrottleResult]) -> Iterator[list[str]]:
-    """Yield the rows that count failed requests, with a column for each kind of work."""
-    works = dict.fromkeys(row.work for run in runs for row in run.results)
-    problems = [[[each for each in run.problems if each.startswith(work)] for run in runs] for work in works]
-    failing = (sum(bool(count_failed(run)) for run in column) for column in problems)
-    yield ["Runs with failed requests", *(f"{count} of {len(runs)}" for count in failing)]
-    failed = [count_failed(chain(*column)) for column in problems]
-    yield ["Failed requests", *(f"{errors.total():,}" for errors in failed)]
-    for error in dict.fromkeys(chain(*failed)):
-        yield [f"Failed with `{error}`", *(f"{errors[error]:,}" for errors in failed)]
-    control = count_failed(each for run in runs for each in run.problems if each.startswith("control"))
-    for error, count in control.items():
-        yield [f"Failed in the control with `{error}`", *(f"{count:,}" if work == "expiry" else "-" for work in works)]
 
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
@@ -387,7 +337,7 @@ def _comparison(comparison: Comparison) -> Iterator[str]:
         other = f"{name.split()[0].rstrip(',')} {comparison.versions[name]}"
         header = ["Workload", "zdynamo", other, "Ratio", "p99, zdynamo", "p99, other", "CPU, zdynamo", "CPU, other"]
         yield EARLIER_RELEASE if name == BASELINE else DURABILITY[pairs[0][0].system]
-        yield _table(header, (_pair(own, theirs) for own, theirs in pairs))
+        yield format_table(header, (_pair(own, theirs) for own, theirs in pairs))
     if comparison.peer_rounds:
         yield f"etcd, Redis and zdynamo in memory ran in only the first {comparison.peer_rounds} rounds."
 
@@ -414,7 +364,7 @@ def _linearizable(comparison: consensus.Comparison) -> Iterator[str]:
         ratio = None if row.measurement == consensus.INCREMENT else row.round_ratios or row.ratio
         figures = (row.zdynamo_rounds or row.zdynamo, row.etcd_rounds or row.etcd, ratio)
         rows.append([row.measurement, *map(format_figure, figures)])
-    yield _table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
+    yield format_table(["Measurement", "zdynamo", f"etcd {comparison.etcd_version}", "Ratio"], rows)
     yield from (f"Error in {problem}." for problem in comparison.problems)
 
 
@@ -424,14 +374,14 @@ def _watch(result: WatchResult) -> Iterator[str]:
         [f"etcd {result.etcd_version}" if system == "etcd" else system, *map(format_figure, figures)]
         for system, *figures in map(astuple, result.latencies)
     )
-    yield _table(["System", "Event p50", "Event p99", "Get p50", "Get p99", "Event/get"], rows)
+    yield format_table(["System", "Event p50", "Event p99", "Get p50", "Get p99", "Event/get"], rows)
     idle, stopped = result.idle, result.stopped
     yield WATCH_COSTS.format(
         watches=idle.watches, without=idle.without_percent, watched=idle.with_percent, seconds=stopped.seconds,
         puts=stopped.puts,
     )  # fmt: skip
     rows = ([each.process, *map(format_figure, each.mib[:: len(each.mib) // 2])] for each in stopped.memory)
-    yield _table(["MiB", "Start", "Halfway", "End"], rows)
+    yield format_table(["MiB", "Start", "Halfway", "End"], rows)
     yield from (f"Error in {problem}." for problem in result.problems)
 
 
@@ -448,13 +398,13 @@ def _volume(result: large.Result, ten_million: Figures) -> Iterator[str]:
     if ten_million:
         header.append("zdynamo, [ten million keys](#ten-million-keys)")
         rows = [[*row, format_figure(ten_million.get(row[0], {}).get("Result"))] for row in rows]
-    yield _table(header, rows)
+    yield format_table(header, rows)
     yield VOLUME_NOTE
 
 
 def _sentinel(comparison: SentinelComparison) -> Iterator[str]:
     header, *rows = comparison.tabulate()
-    yield from ("### Sentinel clients", SENTINEL.format(interval_ms=INTERVAL_MS), _table(header, rows, labels=2))
+    yield from ("### Sentinel clients", SENTINEL.format(interval_ms=INTERVAL_MS), format_table(header, rows, labels=2))
     yield SENTINEL_METHOD.format(version=comparison.versions["Redis"], down_after_ms=comparison.down_after_ms)
     yield from (f"Error in {problem}." for problem in comparison.problems)
 
@@ -463,7 +413,7 @@ def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
     yield "### Redis gateway throughput"
     yield REDIS.format(connections=rates.connections, version=rates.redis_version)
     header, *rows = ([format_figure(cell) for cell in row] for row in rates.tabulate())
-    yield _table(header, rows)
+    yield format_table(header, rows)
     zdynamo, redis = format_figure(memory.zdynamo_mib), format_figure(memory.redis_mib)
     yield IDLE_CONNECTIONS.format(connections=memory.connections, zdynamo=zdynamo, redis=redis)
 
@@ -471,7 +421,8 @@ def _redis(rates: RateComparison, memory: IdleResult) -> Iterator[str]:
 def _import(result: ImportResult) -> Iterator[str]:
     yield "### Import from Redis"
     yield IMPORT.format(keys=result.keys, version=result.redis_version, changes=result.changes_s)
-    yield _table(["Measurement", "Result"], ([name, format_figure(each)] for name, each in result.tabulate().items()))
+    rows = ([name, format_figure(each)] for name, each in result.tabulate().items())
+    yield format_table(["Measurement", "Result"], rows)
     yield from (f"Error: {problem}." for problem in result.problems)
 
 
@@ -483,7 +434,7 @@ def _figures(name: str, figures: Figures, folder: Path) -> Iterator[str]:
         return
     yield from table.description.split("\n\n")
     grids = table.arrange(figures) if table.arrange else {table.corner: figures}
-    yield from (_table([corner, *_columns(grid)], _format_rows(grid)) for corner, grid in grids.items())
+    yield from (format_table([corner, *_columns(grid)], _format_rows(grid)) for corner, grid in grids.items())
     if table.has_plot:
         plot = f"{GENERATED}/{name}.svg"
         medians = {row: list(map(_median, cells.values())) for row, cells in figures.items()}
@@ -508,9 +459,3 @@ def _format_sum(cell: Cell | None) -> str:
 
 def _median(cell: Cell) -> float:
     return median(cell) if isinstance(cell, list) else float(cell)
-
-
-def _table(header: list[str], rows: Iterable[list[str]], labels: int = 1) -> str:
-    """Format a Markdown table whose first `labels` columns are aligned left."""
-    first, *rest = ("| " + " | ".join(row) + " |" for row in [header, *rows])
-    return "\n".join([first, "|" + "---|" * labels + "--:|" * (len(header) - labels), *rest])

@@ -1,14 +1,16 @@
 """Benchmark this machine and generate docs/reference/benchmarks.md (`make bench`). Use an otherwise idle machine.
 
 Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is rendered from that file.
-Sections that are not measured keep their saved figures. The sections availability and throttle also keep their earlier
-runs on the same machine, good or bad, and the page reports all of them. A run replaces them if zdynamo/ has changed.
+Sections that are not measured keep their saved figures. The sections availability, service-level and overload also keep
+their earlier runs on the same machine, good or bad, and the page reports all of them. A run replaces them if zdynamo/
+has changed.
 
     tools/bench.py report                                 all sections, which takes over an hour
     tools/bench.py report --only peers --rounds 7
     tools/bench.py report --only gets --baseline 0.6
     tools/bench.py report --only sentinel redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about four minutes
+    tools/bench.py report --only service-level overload   beside the latest release, unless --baseline is passed
     tools/bench.py report --only web                      as root; takes about 20 minutes
     tools/bench.py report --render                        measure nothing
     tools/bench.py report --render --peers-json FILE      use the saved output of tools/peers.py --json
@@ -27,14 +29,15 @@ from typing import Annotated, TypeVar
 import msgspec
 import peers
 from harness.hosts import why_unavailable
+from harness.releases import COMMITS
 from msgspec import Struct
 from msgspec.structs import replace
 
 import zdynamo
 from benchmarks.consensus import linearizable
 from benchmarks.failures import availability, web_sessions
+from benchmarks.open_loop import overload, service_level
 from benchmarks.page import GENERATED, SECTIONS, Section, write_page
-from benchmarks.rebalance import throttle
 from benchmarks.redis_gateway import (
     idle_connections,
     redis_benchmark,
@@ -55,10 +58,12 @@ T = TypeVar("T")
 PRODUCT = Path(zdynamo.__file__).parent
 ROUNDS = 3
 # Names that earlier releases accepted.
-RENAMED = {"failover": "sentinel", "routing": "batching", "compaction": "overload"}
-CUMULATIVE = ("availability", "throttle")  # The sections in which a run is one round.
+RENAMED = {"failover": "sentinel", "routing": "batching", "compaction": "service-level", "throttle": "service-level"}
+CUMULATIVE = ("availability", "service-level", "overload")  # The sections that keep their earlier runs.
 REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, and its default.
     ("availability", "etcd", "etcd"),
+    ("service-level", "etcd", "etcd"),
+    ("overload", "etcd", "etcd"),
     ("sites", "etcd", "etcd"),
     ("linearizable", "etcd", "etcd"),
     ("everyday", "etcd", "etcd"),
@@ -93,6 +98,7 @@ class Options(Struct):
     baseline: peers.Baseline = ""
     redis: peers.Executables = ()
     etcd: peers.Executables = ()
+    data: Annotated[Path | None, "directory that keeps the initial data of service-level for later runs"] = None
     folder: Annotated[Path, "output directory"] = Path(__file__).parents[2] / "docs" / "reference"
 
 
@@ -178,12 +184,26 @@ def measure_section(name: str, options: Options) -> Section:
         }
         measure = with_options.get(name, table.measure)
         return Section(environment, rounds, seconds, measure(rounds, seconds))
+    if name in ("service-level", "overload"):
+        return _measure_open_loop(name, options, environment)
     options = replace(options, rounds=options.rounds or ROUNDS, seconds=options.seconds or peers.SECONDS)
     return _measure_comparison(name, options, environment)
 
 
 def _etcd(options: Options) -> str:
     return [*options.etcd, "etcd"][0]
+
+
+def _measure_open_loop(name: str, options: Options, environment: str) -> Section:
+    baseline = [options.baseline or list(COMMITS)[-1]]
+    rounds = options.rounds or 1
+    if name == "overload":
+        loads = overload.Options(rounds=rounds, baseline=baseline, etcd=_etcd(options))
+        loads.seconds = options.seconds or loads.seconds
+        return Section(environment, rounds, loads.seconds, overload=overload.run(loads))
+    situations = service_level.Options(rounds=rounds, baseline=baseline, etcd=_etcd(options), data=options.data)
+    situations.seconds = options.seconds or situations.seconds
+    return Section(environment, rounds, seconds=0.0, service_level=service_level.run(situations))
 
 
 def _measure_comparison(name: str, options: Options, environment: str) -> Section:
@@ -195,8 +215,6 @@ def _measure_comparison(name: str, options: Options, environment: str) -> Sectio
         return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))
     if name == "sites":
         return Section(environment, 1, options.seconds, sites=sites.run(sites.Options(etcd=etcd)))
-    if name == "throttle":
-        return Section(environment, 1, options.seconds, throttle=throttle.run(throttle.Options()))
     if name == "linearizable":
         chosen = linearizable.Options(seconds=options.seconds, rounds=options.rounds, etcd=etcd)
         return Section(environment, options.rounds, options.seconds, linearizable=linearizable.run(chosen))

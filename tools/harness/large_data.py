@@ -5,6 +5,7 @@ The stores are fully compacted, and the values are incompressible.
 """
 
 import os
+import shutil
 import tempfile
 import time
 from array import array
@@ -18,6 +19,7 @@ from rocksdict import Options, SstFileWriter
 from harness.cluster import KillableCluster, description_of, running_cluster, wait_until
 from zdynamo.client import Client
 from zdynamo.config.options import MEMORY_BYTES_MIN
+from zdynamo.console import note
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.replica.replica import NO_BIRTH
 from zdynamo.devtools.load import BUCKET, CONTENT_TYPE
@@ -53,6 +55,22 @@ def large_cluster(
         yield cluster
 
 
+def prepare_data(cache: Path, keys: int) -> Path:
+    """Return a directory in `cache` with the data of a large cluster, and create it on first use.
+
+    The nodes have saved their Merkle trees, so a copy of the directory starts without reading its stores.
+    """
+    data = cache / f"{keys}-keys"
+    if not data.exists():
+        note(f"creating a cluster with {keys:,} keys")
+        unfinished = data.with_suffix(".unfinished")
+        shutil.rmtree(unfinished, ignore_errors=True)
+        with large_cluster("keys", keys=keys, keep=unfinished) as cluster:
+            start_and_count(cluster, keys)
+        unfinished.rename(data)
+    return data
+
+
 def start_and_count(cluster: KillableCluster, keys: int) -> None:
     """Start a stopped cluster, and wait until each node has built its Merkle trees over at least `keys` keys."""
     cluster.start_and_open()
@@ -72,9 +90,21 @@ def put_expiring(cluster: KillableCluster, count: int, *, at_s: float, value_byt
             if ttl_ms <= 0:
                 raise ClusterFailed(f"only {first:,} keys were stored before their expiry time: choose a later one")
             values = {f"expiring-{number}": os.urandom(value_bytes) for number in range(first, count)[:PUT_BATCH]}
-            for result in client.put_many(values, bucket=BUCKET, ttl_ms=ttl_ms).values():
-                if isinstance(result, Exception):
-                    raise ClusterFailed(f"a put failed: {result}")
+            _put_batch(client, values, ttl_ms=ttl_ms)
+
+
+def put_keys(cluster: KillableCluster, count: int, value_bytes: int = 100) -> None:
+    """Store the first `count` keys in a running cluster of any size. Raises: ClusterFailed."""
+    with Client(*cluster.addresses, deadline_ms=PUT_DEADLINE_MS) as client:
+        for first in range(0, count, PUT_BATCH):
+            values = {key_name(number).decode(): os.urandom(value_bytes) for number in range(first, count)[:PUT_BATCH]}
+            _put_batch(client, values, ttl_ms=0)
+
+
+def _put_batch(client: Client, values: dict[str, bytes], *, ttl_ms: int) -> None:
+    for result in client.put_many(values, bucket=BUCKET, ttl_ms=ttl_ms).values():
+        if isinstance(result, Exception):
+            raise ClusterFailed(f"a put failed: {result}")
 
 
 def evict_tables(child: Child) -> None:

@@ -58,13 +58,13 @@ class Release:
 
 
 def build_release(version: str) -> Release:
-    """Return a release listed in COMMITS, building it on first use. Concurrent callers wait for one build.
+    """Return a release in COMMITS, or a commit by its hash. Build it on first use, while concurrent callers wait.
 
     Raises:
         RuntimeError: The clone lacks the release's commit, or a build step failed.
     """
     cache = Path(os.environ.get(CACHE_VARIABLE) or ROOT / "build" / "releases").resolve()
-    directory = cache / COMMITS[version]
+    directory = cache / COMMITS.get(version, version)
     release = Release(version, directory / "venv" / "bin" / "python", directory / "source")
     cache.mkdir(parents=True, exist_ok=True)
     with FileLock(directory.with_suffix(".lock")):
@@ -76,8 +76,16 @@ def build_release(version: str) -> Release:
     return release
 
 
+def find_commit(revision: str) -> str:
+    """Return the hash of a git revision such as HEAD~1, or an empty string if the clone has no such commit."""
+    try:
+        return _run("git", "-C", ROOT, "rev-parse", "--short", "--verify", f"{revision}^{{commit}}").decode().strip()
+    except RuntimeError:
+        return ""
+
+
 def _export(release: Release) -> None:
-    commit = COMMITS[release.version]
+    commit = COMMITS.get(release.version, release.version)
     try:
         archive = _run("git", "-C", ROOT, "archive", commit)
     except RuntimeError as error:

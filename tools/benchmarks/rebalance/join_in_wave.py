@@ -13,18 +13,19 @@ import time
 from functools import partial
 from typing import Annotated
 
-from harness.cluster import KillableCluster, description_of
+from harness.cluster import KillableCluster, description_of, node_status, wait_until
+from harness.large_data import put_expiring
 from harness.measurement import Keys, percentile
 from harness.output import show_rows
 from harness.runner import CheckedResult
 from msgspec import Struct
 
 from benchmarks.rebalance.grow import is_rebalanced
-from benchmarks.volume.overload import measure_capacity, start_wave, unreaped_keys
 from benchmarks.volume.steady_load import TIMEOUT_SECONDS, Load, on_new_cluster
 from zdynamo.devtools.local_cluster import ClusterFailed
 
 POLL_SECONDS = 1.0
+STORING_SHARE = 1 / 3  # The wave is scheduled to leave time for storing its keys at this share of the capacity.
 
 
 class Options(Struct):
@@ -51,14 +52,36 @@ def run(options: Options) -> Result:
 
 
 async def _measure(options: Options, cluster: KillableCluster, load: Load) -> Result:
-    capacity_s = await measure_capacity(load, options.seconds)
-    await start_wave(cluster, load, options.expiring, capacity_s)
+    capacity_s = await _measure_capacity(load, options.seconds)
+    await _start_wave(cluster, options.expiring, capacity_s)
     load.rate = options.load * capacity_s
     load.latencies.clear()
     async with load.running():
         joined_s = await asyncio.to_thread(_join, cluster)
-        unreaped = await asyncio.to_thread(unreaped_keys, cluster)
+        unreaped = await asyncio.to_thread(_unreaped_keys, cluster)
     return Result(load.rate, joined_s, unreaped, 1000 * percentile(load.latencies, 0.99))
+
+
+async def _measure_capacity(load: Load, seconds: float) -> float:
+    """Return the requests per second of a closed loop, after a warm-up."""
+    await load.measure_maximum(seconds / 4)
+    return await load.measure_maximum(seconds)
+
+
+async def _start_wave(cluster: KillableCluster, keys: int, capacity_s: float) -> None:
+    """Store keys that expire together, and return when the first has been reaped. Raises: ClusterFailed."""
+    expires_at_s = time.time() + max(1.0, keys / (STORING_SHARE * capacity_s))
+    await asyncio.to_thread(put_expiring, cluster, keys, at_s=expires_at_s)
+    await asyncio.to_thread(wait_until, partial(_has_reaped, cluster), TIMEOUT_SECONDS)
+
+
+def _has_reaped(cluster: KillableCluster) -> bool:
+    return any(node_status(child).counters.get("tombstones.reaped") for child in cluster.children)
+
+
+def _unreaped_keys(cluster: KillableCluster) -> int:
+    """Return the largest number of the wave's keys that a node still stores. Raises: RequestError."""
+    return max(node_status(child).counters["tombstones.waiting"] for child in cluster.children)
 
 
 def _join(cluster: KillableCluster) -> float:

@@ -1,8 +1,5 @@
 """Tables of the behaviour while a node fails."""
 
-import re
-from collections import Counter
-from collections.abc import Iterable
 from statistics import median
 
 from fault_tests import detection
@@ -15,14 +12,6 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 FAULTS = {"none": "None", "kill": "Killed", "pause": "Paused", "slow": f"{SLOW_MS} ms slow", "isolate": "Isolated"}
 FAILED = "Failed"  # The only column in which zero is a valid figure, and whose rounds are summed.
 KILLS_BY_NODES = {5: 50, 18: 5}
-
-
-def count_failed(problems: Iterable[str]) -> Counter[str]:
-    """Sum the failed requests that a tool's problems report, by the name of their error."""
-    failed: Counter[str] = Counter()
-    for number, error in re.findall(r"([\d,]+) requests failed with (\w+)", "\n".join(problems)):
-        failed[error] += int(number.replace(",", ""))
-    return failed
 
 
 @repeated

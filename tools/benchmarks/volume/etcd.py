@@ -48,7 +48,7 @@ class LargeEtcd:
     def __init__(self, members: dict[int, Server], keys: int, sampled_keys: int) -> None:
         self._port, _, leader = followers_and_leader(members)
         self._follower = members[self._port]
-        _fill(leader, keys)
+        fill(leader, keys)
         names = [key_name(number) for number in random.Random(0).sample(range(keys), sampled_keys)]
         puts, gets = [message_of(name, VALUE) for name in names], [message_of(name) for name in names]
         self.load = Generator(partial(Etcd, leader), puts, gets)
@@ -81,7 +81,8 @@ def large_etcd(program: str, keys: int, sampled_keys: int) -> Iterator[LargeEtcd
         yield LargeEtcd(members, keys, sampled_keys)
 
 
-def _fill(port: int, keys: int) -> None:
+def fill(port: int, keys: int) -> None:
+    """Store the keys through the member at `port`. Raises: SystemFailed."""
     puts = (field_of(2, field_of(2, field_of(1, key_name(number)) + field_of(2, VALUE))) for number in range(keys))
     transactions = map(framed, iter(lambda: b"".join(islice(puts, TRANSACTION_PUTS)), b""))
     with closing(Transactions(port)) as connection:

@@ -2,53 +2,39 @@
 
 import asyncio
 import gc
-import math
 import random
 import selectors
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any, TypeVar
 
-from harness.cluster import KillableCluster, description_of
+from harness.cluster import KillableCluster
 from harness.large_data import key_name, large_cluster, start_and_count
-from msgspec import Struct
 
 from zdynamo import AsyncClient
 from zdynamo.devtools.load import BUCKET
-from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.errors import RequestError
 
 T = TypeVar("T")
-Counters = list[dict[str, int]]  # Of each node.
 
 IN_FLIGHT = 256  # While the maximum rate is measured.
-POLL_SECONDS = 0.5
 TIMEOUT_SECONDS = 600.0
-SKIPPED = "Skipped"  # The error of a request that the load did not start, because too many were pending.
 VALUE = random.Random(0).randbytes(100)
-
-
-class Poll(Struct):
-    """The nodes' counters at one time, and the number of requests that had completed by then."""
-
-    at_s: float
-    completed: int
-    counters: Counters
 
 
 class Load:
     """Gets and puts of random keys in equal shares, through one `AsyncClient`."""
 
-    def __init__(self, cluster: KillableCluster, client: AsyncClient, keys: int) -> None:
+    def __init__(self, client: AsyncClient, keys: int) -> None:
         self.rate = 0.0  # Requests per second.
         self.served = 0
         self.errors: Counter[str] = Counter()
         self.latencies: list[float] = []  # In seconds, in order of completion.
-        self._cluster, self._client, self._keys = cluster, client, keys
-        self._pending = 0
+        self._client = client
+        self._keys = keys
         self._random = random.Random(1)
 
     async def measure_maximum(self, seconds: float) -> float:
@@ -63,8 +49,8 @@ class Load:
         return (self.served - before) / seconds
 
     @asynccontextmanager
-    async def running(self, pending_max: float = math.inf) -> AsyncIterator[None]:
-        """Send `rate` requests per second during the block, but skip those that find `pending_max` unfinished."""
+    async def running(self) -> AsyncIterator[None]:
+        """Send `rate` requests per second during the block."""
 
         async def send() -> None:
             start_s = time.monotonic()
@@ -72,39 +58,15 @@ class Load:
                 due_s = start_s + number / self.rate
                 if (remaining_s := due_s - time.monotonic()) > 0 or number % IN_FLIGHT == 0:
                     await asyncio.sleep(remaining_s)
-                if self._pending < pending_max:
-                    tasks.create_task(self._request(due_s))
-                else:
-                    self.errors[SKIPPED] += 1
+                tasks.create_task(self._request(due_s))
 
         async with asyncio.TaskGroup() as tasks:
             sender = tasks.create_task(send())
             yield
             sender.cancel()
 
-    async def observe_for(self, seconds: float) -> list[float]:
-        """Return the latencies of the requests that complete in the next `seconds`."""
-        end_s = time.monotonic() + seconds
-        return self.between(await self.observe_until(lambda _: time.monotonic() >= end_s))
-
-    async def observe_until(self, is_done: Callable[[Counters], bool], interval_s: float = POLL_SECONDS) -> list[Poll]:
-        """Poll the nodes until their counters satisfy `is_done`. Raises: ClusterFailed."""
-        polls: list[Poll] = []
-        while not polls or polls[-1].at_s < polls[0].at_s + TIMEOUT_SECONDS:
-            statuses = [await asyncio.to_thread(description_of, child) for child in self._cluster.children]
-            counters = [status.counters if status else {} for status in statuses]
-            polls.append(Poll(time.monotonic(), len(self.latencies), counters))
-            if is_done(counters):
-                return polls
-            await asyncio.sleep(interval_s)
-        raise ClusterFailed(f"the background work did not complete within {TIMEOUT_SECONDS:.0f} s")
-
-    def between(self, polls: Sequence[Poll]) -> list[float]:
-        return self.latencies[polls[0].completed : polls[-1].completed]
-
     async def _request(self, due_s: float) -> None:
         key = key_name(self._random.randrange(self._keys))
-        self._pending += 1
         try:
             if self._random.getrandbits(1):
                 await self._client.put(key, VALUE, bucket=BUCKET)
@@ -114,7 +76,6 @@ class Load:
             self.errors[type(error).__name__] += 1
         else:
             self.served += 1
-        self._pending -= 1
         self.latencies.append(time.monotonic() - due_s)
 
 
@@ -123,7 +84,7 @@ def on_new_cluster(keys: int, measure: Callable[[KillableCluster, Load], Awaitab
 
     async def connect_and_measure() -> tuple[T, Counter[str]]:
         async with AsyncClient(*cluster.addresses) as client:
-            load = Load(cluster, client, keys)
+            load = Load(client, keys)
             return await measure(cluster, load), load.errors
 
     with large_cluster("load", keys=keys) as cluster:

@@ -1,0 +1,156 @@
+"""`tools/bench.py service-level` and `overload`: their figures, their sections of the page, and small runs."""
+
+import sys
+
+import msgspec
+import pytest
+from benchmarks.open_loop import overload, service_level, targets
+from benchmarks.open_loop.clients import Usage, summarize
+from benchmarks.open_loop.counting_node import WITHOUT_MAJORITY
+from benchmarks.open_loop.worker import AttemptCounter, Call, Trace
+from benchmarks.page import Section, write_page
+from benchmarks.report import Report
+from harness.cluster import kill, node_status
+from harness.cpu_limit import Quota
+from harness.runner import parse_options, to_document
+from msgspec.structs import asdict, replace
+
+from zdynamo import Client
+from zdynamo.console import WrongUsage
+from zdynamo.protocol.client import DescribeNode, Put
+
+FIGURES = asdict(summarize(Trace([Call(0, 0.03)], [(0, 1)]), Usage(0), Usage(1, nodes_s={1: 0.3})))
+JOIN = service_level.Row(
+    **FIGURES, system="zdynamo", work="join", keys=9, ops_s=500, state="done", undisturbed_p50_ms=1,
+    undisturbed_p99_ms=2,
+)  # fmt: skip
+DOUBLE_LOAD = overload.Row(
+    **FIGURES, system="zdynamo", nodes=3, work="steady", load=2, capacity_s=2, recovery_s=4, hints=7, without_majority=0
+)
+
+
+@pytest.fixture
+def small_nodes(monkeypatch):
+    monkeypatch.setenv("ZDYNAMO_CLUSTER_PARTITIONS", "16")
+    monkeypatch.setenv("ZDYNAMO_STORAGE_REAP_INTERVAL_MS", "100")
+
+
+def save_and_render(name, sections, folder):
+    report = Report()
+    for section in sections:
+        report.add(name, section)
+    (folder / "generated").mkdir()
+    saved = msgspec.json.decode(msgspec.json.encode(report), type=Report)
+    return write_page(saved.sections, folder).read_text()
+
+
+def test_a_call_that_ends_after_the_interval_counts_for_the_latency_but_not_the_goodput():
+    trace = Trace([Call(9, 9.5), Call(10, 10.5), Call(11, 14)], attempts=[(9, 5), (10, 1), (11, 2)])
+
+    interval = summarize(trace, Usage(10), Usage(12))
+
+    assert (interval.requests, interval.served_s, interval.p99_ms, interval.attempts) == (2, 0.5, 3_000, 1.5)
+
+
+def test_a_quick_refusal_counts_as_taking_the_deadline():
+    interval = summarize(Trace([Call(0, 0.001, "Overloaded")]), Usage(0), Usage(1))
+
+    assert (interval.served_s, interval.p50_ms, interval.errors) == (0, 5_000, {"Overloaded": 1})
+
+
+def test_every_repetition_of_a_put_is_an_attempt_but_a_probe_is_not():
+    put = Put(b"put", "", 1, "bucket", b"key", b"", "")
+    counter = AttemptCounter()
+
+    counter.add([put, DescribeNode(b"probe", "")], now_s=1)
+    counter.add([replace(put, attempt=2), replace(put, attempt=3)], now_s=2)
+
+    assert counter.by_call() == [(1, 3)]
+
+
+def test_the_recovery_lasts_until_the_last_slow_or_failed_call():
+    calls = [Call(9, 12), Call(11, 11.1), Call(12, 14), Call(13, 13, "Overloaded"), Call(14, 14.1)]
+
+    assert [overload.recovery_time(calls[:count], since_s=10) for count in (2, 3, 5)] == [0, 2, 3]
+
+
+def test_a_quota_saves_only_one_period_and_keeps_its_debt():
+    quota = Quota(0.1, now_s=0, used_s=5)
+
+    assert quota.refill(now_s=60, used_s=5) == pytest.approx(0.01)
+    assert quota.refill(now_s=61, used_s=6) == pytest.approx(-0.89)
+
+
+def test_only_this_checkout_must_meet_the_service_level_but_all_must_begin_the_work():
+    bad = replace(JOIN, state="waiting", p999_ms=300, errors={"Overloaded": 2})
+
+    assert list(service_level.find_problems(JOIN)) == []
+    assert len(list(service_level.find_problems(bad))) == 3
+    assert list(service_level.find_problems(replace(bad, system="zdynamo 0.7"))) == [
+        "join: zdynamo 0.7 did not begin the work within 1 s"
+    ]
+
+
+def test_an_overload_that_does_not_saturate_the_nodes_is_reported():
+    assert list(overload.find_problems(DOUBLE_LOAD, cores=0.1)) == []
+    assert list(overload.find_problems(DOUBLE_LOAD, cores=0.2)) == [
+        "3 nodes used only 50% of their CPU limit at 200%: lower --cores"
+    ]
+
+
+def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
+    rows = [replace(JOIN, p999_ms=900, failed=5, state="running"), JOIN, JOIN]
+    runs = [Section("", 1, 0, service_level=service_level.Result(9, [row]), source="same") for row in rows]
+
+    text = save_and_render("service-level", runs, tmp_path)
+
+    assert "| Join, unfinished | zdynamo |" in text
+    assert "| 30 (30 to 900) | 5 |" in text
+
+
+def test_slow_nodes_have_a_table_and_a_plot(tmp_path):
+    result = overload.Result(cores=0.1, clients=4, stall_seconds=3, recovery_seconds=12, rows=[DOUBLE_LOAD])
+
+    text = save_and_render("overload", [Section("", 1, 10, overload=result)], tmp_path)
+
+    assert "| 200% | zdynamo | 50 | 30 | 0 | 1.00 | 4 | 7 | 0 | 0 + 0.3 |" in text
+    assert "p99, ms" in (tmp_path / "generated" / "overload.svg").read_text()
+
+
+def test_an_unknown_baseline_is_a_usage_error():
+    with pytest.raises(WrongUsage, match="pass a release, a git commit, or a checkout"):
+        targets.find_interpreters(["no-such-commit"])
+
+
+def test_a_small_compaction_and_a_small_wave_complete_under_load(small_nodes):
+    flags = "--work compaction expiry --keys 200 --expiring 1 --rate 50 --seconds 2"
+    options, _ = parse_options(service_level.Options, flags.split())
+
+    rows = to_document(service_level.run(options))["results"]
+
+    assert [(row["state"], row["failed"]) for row in rows] == [("done", 0)] * 2
+    assert all(row["requests"] and row["loaded_s"] for row in rows)
+
+
+def test_calls_wait_for_the_end_of_a_stall(small_nodes):
+    options = overload.Options(
+        work=["stall"], nodes=[3], cores=1, clients=1, capacity=100, keys=50, seconds=0.5, stall_seconds=1,
+        recovery_seconds=0.1,
+    )  # fmt: skip
+
+    (row,) = overload.run(options).rows
+
+    assert row.p99_ms > 500
+    assert row.attempts >= 1
+    assert row.without_majority == 0
+
+
+def test_writes_without_a_majority_of_their_owners_are_counted(small_nodes):
+    with overload.started(sys.executable, nodes=4, keys=0) as cluster, Client(cluster.addresses[0]) as client:
+        for child in cluster.children[2:]:
+            kill(child)
+
+        client.put_many({f"key-{number}": b"" for number in range(40)}, deadline_ms=30_000)
+
+        counted = sum(node_status(child).counters.get(WITHOUT_MAJORITY, 0) for child in cluster.children[:2])
+    assert counted > 0

@@ -1,0 +1,1 @@
+"""Requests at stated rates: the service level, and the overload of slow nodes."""

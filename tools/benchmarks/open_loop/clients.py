@@ -1,0 +1,152 @@
+"""Controls client processes, and reduces their calls and the machine's CPU time to figures."""
+
+import os
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from subprocess import PIPE, Popen
+
+import msgspec
+import psutil
+from harness.measurement import percentile
+from harness.resources import cpu_seconds
+from msgspec import Struct
+from msgspec.structs import replace
+
+from benchmarks.open_loop.worker import Phase, Plan, Trace
+from benchmarks.systems.remote import TOOLS
+from benchmarks.systems.system import SystemFailed
+
+IN_FLIGHT = 256  # Of all processes together, while the capacity is measured.
+
+
+class Usage(Struct):
+    """Cumulative CPU seconds at one time."""
+
+    at_s: float
+    clients_s: float = 0.0
+    nodes_s: dict[int, float] = {}  # By process ID.
+    machine_s: float = 0.0
+    stolen_s: float = 0.0
+
+
+class Interval(Struct, kw_only=True):
+    """The figures of the calls that were due in an interval, however late they ended."""
+
+    seconds: float
+    requests: int
+    served_s: float  # The goodput: the successes per second within the interval.
+    failed: int
+    errors: dict[str, int]
+    p50_ms: float
+    p99_ms: float
+    p999_ms: float
+    attempts: float | None  # Per call that was first sent in the interval. None for etcd.
+    client_cores: float
+    node_cores: float  # Of all nodes together.
+    other_cores: float  # Includes this tool.
+    stolen_cores: float  # By the hypervisor.
+
+
+class Clients:
+    """Connected client processes, which share a load equally."""
+
+    def __init__(self, processes: Sequence[Popen[bytes]]) -> None:
+        self._processes = processes
+
+    def offer(self, *, rate: float = 0.0, in_flight: int = 0) -> None:
+        """Replace the load with a number of requests per second, or of calls in flight."""
+        count = len(self._processes)
+        now_s = time.monotonic()
+        for number, process in enumerate(self._processes):
+            assert process.stdin
+            start_s = now_s + number / rate if rate else now_s
+            process.stdin.write(msgspec.json.encode(Phase(start_s, rate / count, in_flight // count)) + b"\n")
+            process.stdin.flush()
+
+    def read_usage(self, nodes: Sequence[Popen[bytes]]) -> Usage:
+        machine = psutil.cpu_times()
+        busy_s = machine.user + machine.nice + machine.system + machine.irq + machine.softirq
+        return Usage(time.monotonic(), sum(_cpu_s(self._processes).values()), _cpu_s(nodes), busy_s, machine.steal)
+
+    def finish(self) -> Trace:
+        """End the load, and return all calls once they have ended. Raises: SystemFailed."""
+        for process in self._processes:
+            assert process.stdin
+            process.stdin.close()
+        merged = Trace()
+        for process in self._processes:
+            trace = msgspec.json.decode(_read_line(process), type=Trace)
+            merged.calls += trace.calls
+            merged.attempts += trace.attempts
+        return merged
+
+    def measure_capacity(self, seconds: float) -> float:
+        """Return the goodput with `IN_FLIGHT` calls in flight, after a warm-up, and finish. Raises: SystemFailed."""
+        self.offer(in_flight=IN_FLIGHT)
+        time.sleep(seconds / 3)
+        first = Usage(time.monotonic())
+        time.sleep(seconds)
+        last = Usage(time.monotonic())
+        if capacity_s := summarize(self.finish(), first, last).served_s:
+            return capacity_s
+        raise SystemFailed("no request succeeded while the capacity was measured: raise --seconds")
+
+
+@contextmanager
+def running_clients(python: str, plan: Plan, count: int = 1) -> Iterator[Clients]:
+    """Start client processes with the zdynamo of the interpreter `python`. Raises: SystemFailed."""
+    environment = os.environ | {"PYTHONPATH": str(TOOLS)}
+    with ExitStack() as stack:
+        processes = []
+        for seed in range(count):
+            argument = msgspec.json.encode(replace(plan, seed=seed)).decode()
+            command = [python, "-P", "-m", "benchmarks.open_loop.worker", argument]
+            process = stack.enter_context(Popen(command, env=environment, stdin=PIPE, stdout=PIPE, process_group=0))
+            stack.callback(process.kill)
+            processes.append(process)
+        for process in processes:
+            _read_line(process)
+        yield Clients(processes)
+
+
+def summarize(trace: Trace, first: Usage, last: Usage) -> Interval:
+    """Return the figures between two readings. The CPU time of a node that has exited counts as other work."""
+
+    def is_inside(at_s: float) -> bool:
+        return first.at_s <= at_s < last.at_s
+
+    seconds = last.at_s - first.at_s
+    calls = [call for call in trace.calls if is_inside(call.due_s)]
+    latencies_ms = [1000 * call.latency_s for call in calls]
+    errors = Counter(call.error for call in calls if call.error)
+    attempts = [number for at_s, number in trace.attempts if is_inside(at_s)]
+    clients_s = last.clients_s - first.clients_s
+    nodes_s = sum(used_s - first.nodes_s.get(pid, 0.0) for pid, used_s in last.nodes_s.items())
+    return Interval(
+        seconds=seconds,
+        requests=len(calls),
+        served_s=sum(is_inside(call.ended_s) for call in trace.calls if not call.error) / seconds,
+        failed=errors.total(),
+        errors=dict(errors),
+        p50_ms=percentile(latencies_ms, 0.5),
+        p99_ms=percentile(latencies_ms, 0.99),
+        p999_ms=percentile(latencies_ms, 0.999),
+        attempts=sum(attempts) / len(attempts) if attempts else None,
+        client_cores=clients_s / seconds,
+        node_cores=nodes_s / seconds,
+        other_cores=max(0.0, last.machine_s - first.machine_s - clients_s - nodes_s) / seconds,
+        stolen_cores=(last.stolen_s - first.stolen_s) / seconds,
+    )
+
+
+def _cpu_s(processes: Sequence[Popen[bytes]]) -> dict[int, float]:
+    return {each.pid: cpu_seconds(psutil.Process(each.pid)) for each in processes if each.returncode is None}
+
+
+def _read_line(process: Popen[bytes]) -> bytes:
+    assert process.stdout
+    if line := process.stdout.readline():
+        return line
+    raise SystemFailed(f"a client process exited with status {process.wait()}")

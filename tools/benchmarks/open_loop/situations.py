@@ -1,0 +1,78 @@
+"""Background work for `service_level.py`. Each function starts its work, and returns a function that observes it."""
+
+import shutil
+from collections.abc import Callable
+from typing import Literal
+
+from harness.cluster import REQUEST_MS, KillableCluster, description_of, kill, layout_at, node_status
+
+from benchmarks.rebalance.grow import is_rebalanced
+from zdynamo.admin.rpc import ask
+from zdynamo.devtools.local_cluster import ClusterFailed
+from zdynamo.protocol.client import Compact, CompactionProgress
+
+State = Literal["waiting", "running", "done"]
+Observe = Callable[[], State]
+
+
+def start_compaction(cluster: KillableCluster) -> Observe:
+    """Compact the whole store of each node. The compaction is done only if it has replaced a table on each."""
+    cluster_id = cluster.topology().cluster
+    tables = [list((child.data / "store").glob("*.sst")) for child in cluster.children]
+
+    def request_progress(address: str, *, start: bool) -> CompactionProgress:
+        progress = ask(address, lambda request: Compact(request, cluster_id, start), CompactionProgress, REQUEST_MS)
+        if progress.error:
+            raise ClusterFailed(f"the compaction of {address} failed because {progress.error}")
+        return progress
+
+    def observe() -> State:
+        if not all(request_progress(address, start=False).done for address in cluster.addresses):
+            return "running"
+        return "waiting" if any(all(table.exists() for table in own) for own in tables) else "done"
+
+    for address in cluster.addresses:
+        request_progress(address, start=True)
+    return observe
+
+
+def follow_wave(cluster: KillableCluster, keys: int) -> Observe:
+    """Observe the removal of keys that expire now."""
+
+    def observe() -> State:
+        reaped = min(node_status(child).counters.get("tombstones.reaped", 0) for child in cluster.children)
+        if reaped >= keys:
+            return "done"
+        return "running" if reaped else "waiting"
+
+    return observe
+
+
+def start_join(cluster: KillableCluster) -> Observe:
+    """Add a node. The join is done when the former owners have removed the partitions that moved."""
+    before = cluster.topology().layout.number
+    joiner = cluster.join("d")
+
+    def observe() -> State:
+        layout = layout_at(joiner)
+        if layout is None or layout.number <= before:
+            return "waiting"
+        return "done" if layout.step == "rest" and is_rebalanced(cluster) else "running"
+
+    return observe
+
+
+def start_refill(cluster: KillableCluster) -> Observe:
+    """Erase and restart the last node."""
+    victim = cluster.children[-1]
+    kill(victim)
+    shutil.rmtree(victim.data)
+    cluster.restart(victim)
+
+    def observe() -> State:
+        status = description_of(victim)
+        if status is None or "partitions.recovering" not in status.counters:
+            return "waiting"
+        return "running" if status.counters["partitions.recovering"] else "done"
+
+    return observe
