@@ -652,9 +652,22 @@ def test_keys_and_passes_in_progress_are_bounded(monkeypatch: pytest.MonkeyPatch
         advance_clocks(deep, 50)
 
     assert len(begun) == len({ask.partition for ask in begun}) == PASSES_MAX
-    assert sum(of_deep) == 2_048
+    assert sum(of_deep) == 2 * KEYS_PER_STEP_MAX
     assert max(of_deep) == KEYS_PER_STEP_MAX
     assert node.next_due_ms is not None and node.next_due_ms > node.monotonic_ms
+
+
+def test_more_keys_are_in_flight_to_another_site() -> None:
+    node = node_with_tombstones(dead_in(4, each=KEYS_PER_STEP_MAX))
+    advance_clocks(node, 80)
+    node.receive_clock("c", node.wall_ms - 40, round_trip_ms=80)
+
+    begun = []
+    for _ in range(4):
+        begun += asks(node.step(Tick()))
+        advance_clocks(node, 20)
+
+    assert sum(len(ask.items) for ask in begun) == 4 * KEYS_PER_STEP_MAX
 
 
 def test_a_completed_pass_frees_capacity_for_another(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,8 @@
 """Schedules the reaping passes that this node leads (`reaping_pass.py`), and routes the messages of all passes.
 
 A node leads passes over several partitions concurrently. Passes that start together advance together, so their messages
-share frames and their rounds share an fsync.
+share frames and their rounds share an fsync. They also end in the same turn, so the keys in flight are limited, unless
+work is owed (`pace.py`).
 """
 
 from collections.abc import Iterable
@@ -15,7 +16,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tasks.task import WakeUp
 from zdynamo.core.timers import NEVER, Timer
 from zdynamo.core.tombstone_gc.backlog import Backlog
-from zdynamo.core.tombstone_gc.pace import Pace, Work
+from zdynamo.core.tombstone_gc.pace import KEYS_PER_STEP_MAX, RETRY_MS_MAX, Pace, Work
 from zdynamo.core.tombstone_gc.participant import Participant
 from zdynamo.core.tombstone_gc.purge import Purge
 from zdynamo.core.tombstone_gc.reaping_pass import Heal, PassResponse, ReapingPass, find_obstacle, heal_timeout_ms
@@ -119,6 +120,8 @@ class Reaper(Service):
         if now_ms < self._scan_at_ms:
             return []
         self._pace.earn(has_work=self._has_work())
+        if self._has_enough_in_flight():
+            self._pace.rest_until(now_ms + RETRY_MS_MAX)
         if delay_ms := self._pace.delay_ms():
             self._scan_at_ms = now_ms + delay_ms
             return []
@@ -137,6 +140,11 @@ class Reaper(Service):
         self._pace.charge(work, voters=self._placement.view.constants.n)
         self._pace.earn(has_work=self._has_work())
         return effects + self._rewrite(work.rewrites)
+
+    def _has_enough_in_flight(self) -> bool:
+        """Return True if the passes have the keys of two steps, plus those that keep a distant link busy."""
+        keys_max = 2 * KEYS_PER_STEP_MAX + KEYS_PER_MS * self._round_trips.distance_ms(self._placement.layout_members)
+        return sum(len(current.items) for current in self._passes.values()) >= keys_max
 
     def _has_work(self) -> bool:
         """Return True if a sweep is due, or will continue when its pass ends."""

@@ -61,7 +61,7 @@ class ReapingPass(Task):
         self.partition = partition
         self.began_ms = context.step.now_ms
         self.remark = ""  # Why records remain although the pass did not fail.
-        self._items = items
+        self.items = items
         self._rewrites = rewrites
         self._proposer = proposer
         self._number = number
@@ -76,7 +76,7 @@ class ReapingPass(Task):
 
     async def run(self) -> None:
         """Confirm the records with every member, advance all members by two rounds, and remove the records."""
-        items = self._items + await self._collect_rewritten()
+        items = self.items + await self._collect_rewritten()
         confirmed, rounds = await self._confirm(items)
         if unconfirmed := len(items) - len(confirmed):
             self.remark = f"{unconfirmed} records are being repaired"
