@@ -12,7 +12,16 @@ from support.redis_peers import in_event_loop, until
 
 from zdynamo.gateway.listener import PlainListener
 from zdynamo.gateway.log import ProcessLog
-from zdynamo.gateway.shedding import DOUBLING_MS, RUNNING_MIN, SHEDDING_MS, STORM_MS, TICK_S, Caller, Shedder
+from zdynamo.gateway.shedding import (
+    DOUBLING_MS,
+    RUNNING_MIN,
+    SHEDDING_MS,
+    STORM_CALLERS,
+    STORM_MS,
+    TICK_S,
+    Caller,
+    Shedder,
+)
 
 TICK_MS = round(TICK_S * 1_000)
 TICK_CAPACITY = 40  # Operations, which is 1,000 per second.
@@ -37,16 +46,19 @@ class Gateway:
             self.now_ms += TICK_MS
             self.shedder.on_tick(self.now_ms)
 
-    def abandon(self, operations, *, after_ms):
-        caller = self.start(operations)
+    def abandon(self, operations, *, after_ms, connections=STORM_CALLERS):
+        """Divide the operations among connections that close together. The operations finish afterwards."""
+        callers = [self.start(operations // connections) for _ in range(connections)]
         self.wait(after_ms)
-        caller.on_disconnect(self.now_ms)
-        return caller
+        for caller in callers:
+            caller.on_disconnect(self.now_ms)
+        for caller in callers:
+            caller.on_finished(caller.running)
 
     def start_storm(self):
         for _ in range(2):
             self.wait(1_000)
-            self.abandon(100, after_ms=1_000).on_finished(100)
+            self.abandon(100, after_ms=1_000)
 
 
 def count_unserved(clients, length, timeout_ms, *, sheds):
@@ -84,7 +96,7 @@ def test_the_limit_begins_when_a_retry_is_abandoned_and_then_grows_until_it_ends
 
     for _ in range(2):  # The second storm meets the same rules.
         for _ in range(2):
-            gateway.abandon(100, after_ms=1_000).on_finished(100)
+            gateway.abandon(100, after_ms=1_000)
             limits.append(gateway.shedder.running_max)
             gateway.wait(DOUBLING_MS)
         limits.append(gateway.shedder.running_max)
@@ -118,10 +130,36 @@ def test_a_minority_that_abandons_large_requests_neither_starts_nor_prolongs_a_s
         for _ in range(7_000 // TICK_MS):
             gateway.start(TICK_CAPACITY).on_finished(TICK_CAPACITY)
             gateway.wait(TICK_MS)
-        gateway.abandon(1_000, after_ms=1_000).on_finished(1_000)
+        gateway.abandon(1_000, after_ms=1_000)
         assert gateway.shedder.running_max > RUNNING_MIN
 
     assert gateway.shedder.running_max == math.inf
+
+
+@pytest.mark.parametrize("jobs", [1, 2, 3])
+@pytest.mark.parametrize("follows_storm", [False, True])
+def test_a_few_jobs_that_retry_large_batches_neither_start_nor_prolong_a_storm(jobs, follows_storm):
+    gateway = Gateway()
+    if follows_storm:
+        gateway.start_storm()
+
+    for _ in range(2 * STORM_MS // 1_000):
+        gateway.abandon(30_000, after_ms=1_000, connections=jobs)
+
+    assert gateway.shedder.running_max == math.inf
+
+
+def test_a_job_whose_attempts_pile_up_is_refused_but_an_older_connection_is_not():
+    gateway = Gateway()
+    older = Caller(gateway.shedder)
+
+    for _ in range(2 * STORM_CALLERS):
+        attempt = gateway.start(1_000)
+        gateway.wait(1_000)
+        attempt.on_disconnect(gateway.now_ms)
+
+    assert gateway.shedder.is_full_for(1_000, Caller(gateway.shedder))
+    assert not gateway.shedder.is_full_for(1_000, older)
 
 
 def test_an_application_that_restarts_under_load_causes_no_limit():
@@ -152,7 +190,9 @@ def test_clients_that_close_without_waiting_cause_no_limit():
     gateway = Gateway()
 
     for _ in range(10):
-        caller = gateway.abandon(1_000, after_ms=TICK_MS)
+        caller = gateway.start(1_000)
+        gateway.wait(TICK_MS)
+        caller.on_disconnect(gateway.now_ms)
         gateway.wait(1_000)
         caller.on_disconnect(gateway.now_ms)  # The first reply causes a reset.
 

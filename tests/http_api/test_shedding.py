@@ -2,13 +2,14 @@
 
 import asyncio
 import json
+import math
 
 import pytest
 from support.asgi import ask
 from support.http_peers import GENERAL, HttpPeer, encode_request
 from support.redis_peers import until
 
-from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN, Caller, Shedder
+from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN, STORM_CALLERS, Caller, Shedder
 from zdynamo.system.monotonic import now_ms
 
 KEYS = "/v1/buckets/default/keys"
@@ -30,22 +31,43 @@ def sending(http, *request):
 
 
 @pytest.mark.parametrize("is_reset", [False, True])
-def test_abandoned_bulk_requests_limit_the_operations_in_progress(http, shedder, is_reset):
+@pytest.mark.parametrize(("clients", "limit"), [(1, math.inf), (STORM_CALLERS, RUNNING_MIN)])
+def test_only_several_clients_that_abandon_bulk_requests_cause_a_limit(http, shedder, is_reset, clients, limit):
     async def abandon():
-        peer = sending(http, "POST", KEYS, BULK, {"content-type": "application/json"})
-        await asyncio.sleep(0)  # The handler starts.
+        peers = [sending(http, "POST", KEYS, BULK, {"content-type": "application/json"}) for _ in range(clients)]
+        await asyncio.sleep(0)  # The handlers start.
         for _ in range(RETRY_TICKS):
             shedder.on_tick(now_ms())
-        if is_reset:
-            peer.connection.connection_lost(ConnectionResetError())
-        else:
-            peer.connection.eof_received()
-        await until(lambda: not peer.server.tasks)
+        for peer in peers:
+            if is_reset:
+                peer.connection.connection_lost(ConnectionResetError())
+            else:
+                peer.connection.eof_received()
+        await until(lambda: not any(peer.server.tasks for peer in peers))
 
     for _ in range(3):
         http.run(abandon())
 
-    assert (shedder.running_max, shedder.running, shedder.busy_callers) == (RUNNING_MIN, 0, 0)
+    assert (shedder.running_max, shedder.running, shedder.busy_callers) == (limit, 0, 0)
+
+
+def test_a_connection_from_before_the_storm_is_served(http, shedder):
+    async def send_during_storm():
+        older = HttpPeer(http)
+        for _ in range(2 * STORM_CALLERS):
+            impatient = Caller(shedder)
+            impatient.on_input()
+            impatient.on_started(RUNNING_MIN)
+            for _ in range(RETRY_TICKS):
+                shedder.on_tick(now_ms())
+            impatient.on_disconnect(now_ms())
+        peers = older, HttpPeer(http)
+        for peer in peers:
+            peer.connection.data_received(encode_request("POST", KEYS, BULK, {"content-type": "application/json"}))
+        await until(lambda: all(peer.received for peer in peers))
+        return [peer.received.split()[1] for peer in peers]
+
+    assert http.run(send_during_storm()) == [b"200", b"429"]
 
 
 @pytest.mark.parametrize("headers", [{}, GENERAL])

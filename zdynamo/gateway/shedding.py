@@ -5,7 +5,8 @@ bulk requests can therefore make each iteration of the loop, or *turn*, so long 
 After a refusal, each turn starts requests only for a short time, and refuses the others as soon as they are parsed.
 
 Flow control also admits as much work as fits the gateway's timeout. Callers with a shorter timeout *abandon* that work:
-they disconnect and send it again. If that keeps happening to most of the work, the operations in progress are limited.
+they disconnect and send it again. If that keeps happening to most of the work, and the abandoned work of several
+connections piles up, the operations in progress are limited. Retries need new connections, so older ones are exempt.
 """
 
 import asyncio
@@ -19,6 +20,7 @@ TURNS_PER_TIMEOUT = 100  # Sets the time for which a turn may start requests jus
 DOUBLING_MS = 1_000  # Both limits double at this interval, so that the full load does not return at once.
 SHEDDING_MS = 5_000  # Turns are unlimited this long after the last refusal.
 RUNNING_MIN = 64  # The lowest limit on the operations in progress. Less waste than this is ignored.
+STORM_CALLERS = 4  # A storm needs abandoned work in progress from this many connections. Fewer may be batch jobs.
 STORM_MS = 10_000  # A retry storm and its limit end this long after the last backlog of abandoned work.
 TICK_S = 0.04  # The shortest interval between ticks, which stop while the gateway is idle.
 WAITED_TICKS = 2  # A caller that disconnects sooner after its last input did not wait for a reply.
@@ -41,6 +43,8 @@ class Shedder:
         self.listener: Listener | None = None
         self._log = log
         self._retries_from_tick = math.inf  # If finite, a storm is suspected, and abandoning later input confirms it.
+        self._abandoned: list[Caller] = []  # The latest callers that left work in progress.
+        self._storm_began_tick = 0
         self._wasted_at_ms = 0
         self._refused_at_ms = 0
         self._turn_began_at_ms: int | None = None  # Set by the first request of a turn.
@@ -52,10 +56,11 @@ class Shedder:
         self._refused_at_ms = now_ms
         self.waste += 1  # The operation was counted as useful when it started.
 
-    def on_abandoned(self, operations: int, input_tick: int, now_ms: int) -> None:
+    def on_abandoned(self, caller: "Caller", operations: int, input_tick: int, now_ms: int) -> None:
         """Limit the operations in progress if most work is abandoned for a second time. A restart does that once."""
+        self._abandoned = [each for each in (caller, *self._abandoned) if each.running][:STORM_CALLERS]
         self.waste += 2 * operations  # They were counted as useful when they started.
-        if self.waste < RUNNING_MIN:
+        if self.waste < RUNNING_MIN or len(self._abandoned) < STORM_CALLERS:
             return
         self.waste = 0.0
         self._wasted_at_ms = now_ms
@@ -63,6 +68,7 @@ class Shedder:
         if input_tick < self._retries_from_tick:
             return
         if self.running_max == math.inf:
+            self._storm_began_tick = self.ticks
             self._log.note("warning", "gateway.retry_storm", {"operations": self.running})
         self.running_max = RUNNING_MIN
         self.backlog = self.running
@@ -96,9 +102,11 @@ class Shedder:
         if self.is_ticking:
             asyncio.get_running_loop().call_later(TICK_S, self._on_timer)
 
-    def is_full_for(self, operations: int) -> bool:
+    def is_full_for(self, operations: int, caller: "Caller | None" = None) -> bool:
         """Return True if a new request must be refused. One within an equal share of the limit is always admitted."""
-        return self.running >= self.running_max and operations * self.busy_callers >= self.running_max
+        if self.running < self.running_max or (caller and caller.opened_tick < self._storm_began_tick):
+            return False
+        return operations * self.busy_callers >= self.running_max
 
     def should_shed(self, timeout_ms: int, now_ms: int) -> bool:
         """Return True if the current turn has lasted too long to start a request with this timeout."""
@@ -123,10 +131,11 @@ class Shedder:
 class Caller:
     """Reports the work of one connection to the shedder."""
 
-    __slots__ = ("_awaited", "_has_left", "_input_tick", "_shedder", "running")
+    __slots__ = ("_awaited", "_has_left", "_input_tick", "_shedder", "opened_tick", "running")
 
     def __init__(self, shedder: Shedder) -> None:
         self.running = 0  # The key operations in progress.
+        self.opened_tick = shedder.ticks
         self._shedder = shedder
         self._awaited = 0  # Also counts those that have finished since the last input, because a retry repeats them.
         self._input_tick = 0
@@ -157,5 +166,5 @@ class Caller:
         has_abandoned = self.running > 0 and not self._has_left and self._shedder.has_waited(self._input_tick)
         self._has_left = True
         if has_abandoned:
-            self._shedder.on_abandoned(self._awaited, self._input_tick, now_ms)
+            self._shedder.on_abandoned(self, self._awaited, self._input_tick, now_ms)
         return has_abandoned

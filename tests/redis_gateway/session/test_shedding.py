@@ -8,7 +8,7 @@ from support.redis_gateway import code_of, request
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
 from zdynamo.client.engine.flow.control import CALLS_MAX
-from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN, Caller
+from zdynamo.gateway.shedding import RETRY_TICKS, RUNNING_MIN, STORM_CALLERS, Caller
 from zdynamo.redis.replies import OK
 from zdynamo.redis.session.pipeline import WINDOW
 from zdynamo.system.monotonic import now_ms
@@ -63,8 +63,8 @@ def pass_time(server):
 @in_event_loop
 async def test_a_retry_storm_sheds_new_pipelines_whole_but_no_single_command(cluster, is_reset):
     async with unbound_server(cluster) as server:
-        admitted = pipelining(server, "admitted", count=1)
-        for _ in range(2):
+        older = Peer(server)
+        for _ in range(STORM_CALLERS + 1):
             pass_time(server)
             impatient = pipelining(server, "impatient")
             pass_time(server)
@@ -73,17 +73,20 @@ async def test_a_retry_storm_sheds_new_pipelines_whole_but_no_single_command(clu
             else:
                 impatient.connection.eof_received()
 
+        admitted = pipelining(server, "admitted", count=1)
         refused, single = Peer(server), Peer(server)
         refused.send(*[request("SET", "refused", 1)] * 30, "EVAL return 0", "MULTI", "INCR refused", "EXEC", "ECHO x")
         admitted.send(*[request("SET", "admitted", 1)] * 30)
+        older.send(*[request("SET", "older", 1)] * 30)
         single.send("GET refused")
         *commands, _, _, block, echo = await refused.replies()
 
         assert [code_of(reply) for reply in (*commands, block)] == ["TRYAGAIN"] * 32
         assert echo == b"x"
         assert await admitted.replies() == [OK] * 31
+        assert await older.replies() == [OK] * 30
         assert await single.replies() == [None]
-        assert (server.gateway.metrics.abandoned, server.gateway.metrics.shed) == (2, 32)
+        assert (server.gateway.metrics.abandoned, server.gateway.metrics.shed) == (STORM_CALLERS + 1, 32)
 
 
 def fill_to_limit(shedder):

@@ -47,7 +47,7 @@ class Request:
 
     def admit(self, operations: int) -> None:
         """Count key operations as in progress until the response is sent. Raises: Problem if they are shed."""
-        if self.state.shedder.is_full_for(operations):
+        if self.state.shedder.is_full_for(operations, self._scope.get(CALLER)):
             raise busy(SHED)
         if caller := self._scope.get(CALLER):
             caller.on_started(operations)

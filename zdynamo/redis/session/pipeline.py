@@ -194,7 +194,7 @@ class Pipeline:
             return
         is_inline = not data.startswith(b"*")
         commands = data.count(b"\n") if is_inline else data.count(b"\r\n$") // COMMAND_ARGUMENTS
-        self._is_input_shed = shedder.is_full_for(max(1, commands))
+        self._is_input_shed = shedder.is_full_for(max(1, commands), self.caller)
         self._shed_until_tick = shedder.ticks + WAITED_TICKS if self._is_input_shed else 0
 
     def _start_next(self) -> None:
