@@ -14,6 +14,7 @@ from contextlib import closing, contextmanager
 from itertools import chain, islice
 from pathlib import Path
 
+from filelock import FileLock
 from rocksdict import Options, SstFileWriter
 
 from harness.cluster import KillableCluster, description_of, running_cluster, wait_until
@@ -58,17 +59,41 @@ def large_cluster(
 def prepare_data(cache: Path, keys: int) -> Path:
     """Return a directory in `cache` with the data of a large cluster, and create it on first use.
 
-    The nodes have saved their Merkle trees, so a copy of the directory starts without reading its stores.
+    The nodes have saved their Merkle trees, so they start from `restored_data` without reading their stores.
     """
     data = cache / f"{keys}-keys"
     if not data.exists():
         note(f"creating a cluster with {keys:,} keys")
         unfinished = data.with_suffix(".unfinished")
         shutil.rmtree(unfinished, ignore_errors=True)
-        with large_cluster("keys", keys=keys, keep=unfinished) as cluster:
+        with large_cluster("keys", keys=keys, keep=unfinished / "live") as cluster:
             start_and_count(cluster, keys)
+        shutil.copytree(unfinished / "live", unfinished / "saved")
         unfinished.rename(data)
     return data
+
+
+@contextmanager
+def restored_data(data: Path) -> Iterator[Path]:
+    """Reset the result of `prepare_data` to its initial state, and yield the directory for one cluster at a time.
+
+    Only the files are replaced. A node that finds its store in a new directory suspects an old copy, and recovers.
+    """
+    live = data / "live"
+    with FileLock(data / "lock"):
+        for path in sorted(live.rglob("*"), reverse=True):
+            if not path.is_dir():
+                path.unlink()
+            elif not (data / "saved" / path.relative_to(live)).exists():
+                path.rmdir()
+        shutil.copytree(data / "saved", live, copy_function=_copy_file, dirs_exist_ok=True)
+        yield live
+
+
+def _copy_file(source: str, destination: str) -> None:
+    """Copy and fsync a file, so that the kernel does not write it during a measurement."""
+    with open(shutil.copy2(source, destination), "rb") as file:
+        os.fsync(file.fileno())
 
 
 def start_and_count(cluster: KillableCluster, keys: int) -> None:

@@ -18,8 +18,6 @@ Exits with 1 if this checkout failed a request or missed the p99.9, or if the no
     tools/bench.py service-level --data build/keys --prepare     only create the data, for later runs with --data
 """
 
-import os
-import shutil
 import signal
 import time
 from collections.abc import Iterator, Sequence
@@ -27,8 +25,8 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
-from harness.cluster import run_folder, wait_until
-from harness.large_data import prepare_data, put_expiring, start_and_count
+from harness.cluster import node_status, run_folder, wait_until
+from harness.large_data import prepare_data, put_expiring, restored_data, start_and_count
 from harness.measurement import Keys, alternate
 from harness.output import show_rows
 from harness.runner import CheckedResult
@@ -124,16 +122,11 @@ def find_problems(row: Row) -> Iterator[str]:
 
 
 def _measure_copy(name: str, python: str, data: Path, work: Work, options: Options) -> Row:
-    with run_folder("service-level") as folder, Zdynamo(python, folder, keys=options.keys) as cluster:
-        shutil.copytree(data, folder, copy_function=_copy_file, dirs_exist_ok=True)
+    with restored_data(data) as folder, Zdynamo(python, folder, keys=options.keys) as cluster:
         start_and_count(cluster, options.keys)
+        if any("partitions.recovering" in node_status(child).counters for child in cluster.children):
+            raise ClusterFailed(f"the nodes began a recovery, probably because {data} was copied: remove it")
         return _measure(name, cluster, work, options)
-
-
-def _copy_file(source: str, destination: str) -> None:
-    """Copy and fsync a file, so that the kernel does not write it during the measurement."""
-    with open(shutil.copy2(source, destination), "rb") as file:
-        os.fsync(file.fileno())
 
 
 def _measure_etcd(program: str, options: Options) -> Iterator[Row]:

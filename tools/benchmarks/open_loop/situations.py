@@ -1,6 +1,5 @@
 """Background work for `service_level.py`. Each function starts its work, and returns a function that observes it."""
 
-import shutil
 from collections.abc import Callable
 from typing import Literal
 
@@ -63,10 +62,10 @@ def start_join(cluster: KillableCluster) -> Observe:
 
 
 def start_refill(cluster: KillableCluster) -> Observe:
-    """Erase and restart the last node."""
+    """Restart the last node with an empty data directory."""
     victim = cluster.children[-1]
     kill(victim)
-    shutil.rmtree(victim.data)
+    victim.data = victim.data.with_name("new-disk")
     cluster.restart(victim)
 
     def observe() -> State:
