@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from zdynamo.client.engine.discovery import REFRESH_MS
-from zdynamo.client.engine.health import IGNORED_PROBE_MS, SILENCE_MS_MIN
+from zdynamo.client.engine.health import EVIDENCE_MS, SILENCE_MS_MIN
 from zdynamo.protocol.client import DataRequest, DescribeNode, Done, Put
 from zdynamo.simulation.simulator import CLIENT
 from zdynamo.simulation.virtual_driver import VirtualDriver
@@ -310,7 +310,7 @@ def test_a_client_that_was_idle_since_a_partition_excludes_fallbacks_again():
     scene.cut_off_first_owner(0)
     confined.put("k", 1, bucket="b")
     scene.cluster.heal()
-    scene.cluster.run(IGNORED_PROBE_MS)
+    scene.cluster.run(EVIDENCE_MS)
 
     confined.put("k", 2, bucket="b")
 

@@ -9,19 +9,20 @@ from zdynamo.simulation.latency.workload import CALL_KINDS
 from zdynamo.simulation.runs import RunPlan, run
 
 pytestmark = pytest.mark.slow
-SLOW_TAKEOVER = pytest.mark.xfail(
-    strict=True, reason="a linearizable put takes 154 ms: its client waits 105 ms, and another owner claims the term"
-)
-SEEDS = [0, 1, pytest.param(2, marks=SLOW_TAKEOVER), *range(3, len(IMPAIRMENTS)), 2 + len(IMPAIRMENTS)]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*range(len(IMPAIRMENTS)), 65])  # In 2 and 65, a term moves between slow disks.
 def test_every_kind_of_call_stays_fast_under_each_impairment(seed):
     result = run(RunPlan(seed=seed, kind="latency"))
 
     assert result.violations == []
     assert [fault.name for fault in result.faults] == [IMPAIRMENTS[seed % len(IMPAIRMENTS)][0]]
     assert result.operations.keys() == {(kind.name, "ok") for kind in CALL_KINDS}
+
+
+@pytest.mark.parametrize("seed", [19, 21])  # Both sides hold stalled calls; a new client first asks a non-owner.
+def test_every_kind_of_call_stays_fast_while_five_nodes_are_split(seed):
+    assert run(RunPlan(seed=seed, nodes=5, kind="latency", faults=("long-halves",))).violations == []
 
 
 def test_calls_that_wait_for_a_paused_proposer_are_violations():

@@ -4,7 +4,7 @@ A request goes to any owner of its key, and often to a non-owner or a node that 
 one key use many coordinators. Connections occasionally break, so that clients retry requests that were already applied.
 """
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
 
@@ -36,7 +36,7 @@ class RandomRoutes(Routes):
         self.ordinary_suspension.length = self.linearizable_suspension.length = 0  # Direct reads meet every fault.
 
     def pick(
-        self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()
+        self, request: ClientRequest, first_node: FirstNode, tried: Sequence[Link], owners: tuple[Link, ...] = ()
     ) -> Link | None:
         chance = self._random.random()
         if chance >= 1 - PRODUCTION_RATIO:

@@ -2,7 +2,7 @@
 
 import math
 from _queue import SimpleQueue
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
@@ -65,13 +65,7 @@ class PinnedRoutes(Routes):
         remedy = f"start node {self._name}, or create a client without via"
         return NoNodeReached((self._address,), remedy) if link and link.failed else None
 
-    def pick(
-        self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()
-    ) -> Link | None:
-        link = self.at(self._address)
-        return link if link.up else None
-
-    def candidates(self, request: ClientRequest) -> list[Link]:
+    def ranked(self, owners: Sequence[Link], first_node: FirstNode, tried: Sequence[Link]) -> list[Link]:
         return [self.at(self._address)]
 
     def owners(self, request: ClientRequest) -> tuple[Link, ...]:

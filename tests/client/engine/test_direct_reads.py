@@ -5,7 +5,7 @@ from client.engine.test_core import GET, PUT, A, B, C, call, core_that_knows, qu
 from msgspec.structs import replace
 
 from zdynamo.client.engine.direct_reads import IN_FLIGHT_MAX, LINEARIZABLE_IN_FLIGHT_MAX, WITNESS_WAIT_MS, paired_id
-from zdynamo.client.engine.events import Answered, Complete, Disconnected, Tick
+from zdynamo.client.engine.events import Answered, Cancelled, Complete, Disconnected, Tick
 from zdynamo.client.engine.routing import MISSES_MAX, MISSES_PER_HIT, SUSPENDED_GETS
 from zdynamo.protocol.client import Absent, Get, GetDigest, Overloaded, Refused, Vote
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
@@ -187,6 +187,23 @@ def test_a_get_follows_a_pending_write_of_its_key_through_the_coordinator():
 
     assert is_ordinary(core)
     assert not is_ordinary(core, replace(GET, key=b"other"))
+
+
+def test_sixteen_threads_that_share_a_client_read_directly():
+    core = new_core()
+
+    assert [type(Read(core).second.message) for _ in range(16)] == [GetDigest] * 16
+
+
+def test_a_burst_suspends_only_as_many_direct_reads_as_it_had_calls():
+    core = new_core()
+    burst = [call(GET, 1_000) for _ in range(20)]
+    for get in burst:
+        core.step(get, 0)
+    for get in burst:
+        core.step(Cancelled(get), 0)
+
+    assert [is_ordinary(core) for _ in range(21)] == [True] * 20 + [False]
 
 
 def test_ineligible_gets_are_ordinary():

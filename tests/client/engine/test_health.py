@@ -9,7 +9,7 @@ from zdynamo.client.api.convergent import make_map_update, make_set_update
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connect, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.failover import MISSED_QUORUM_NODES_MAX, PENDING_MS, RETRY_BURST
-from zdynamo.client.engine.health import OVERTAKEN_MS, SILENCE_MS_MIN, HealthMonitor, NodeHealth
+from zdynamo.client.engine.health import EVIDENCE_MS, SILENCE_MS_MIN, HealthMonitor, NodeHealth
 from zdynamo.client.engine.policy import HEDGED_NAMES_MAX
 from zdynamo.client.engine.routing import RUN_REQUESTS_MAX
 from zdynamo.hedging import Budget
@@ -252,7 +252,7 @@ def test_a_node_that_missed_a_quorum_is_avoided_until_it_completes_a_probe():
     world = World().warm_up()
     world.nodes[A].failure = lambda id: QuorumNotMet(id, 2, 1)  # Its topology shows no fault.
 
-    world.load(replace(PUT, token=b"t"), for_ms=2 * OVERTAKEN_MS, every_ms=250)
+    world.load(replace(PUT, token=b"t"), for_ms=2 * EVIDENCE_MS, every_ms=250)
     during, probes = world.targets(), [send.message for send in world.sent if isinstance(send.message, ListKeys)]
     world.nodes[A].failure = None
     world.load(for_ms=1_500, every_ms=250)
@@ -278,7 +278,7 @@ def test_a_node_that_refuses_probes_is_tried_again_after_a_while():
     world.load(for_ms=50)
     world.nodes[A].failure = lambda id: Refused(id, "the token may not read", denied="rights")
 
-    world.load(for_ms=OVERTAKEN_MS - 500, every_ms=500)
+    world.load(for_ms=EVIDENCE_MS - 500, every_ms=500)
     avoided = world.targets()
     world.nodes[A].failure = lambda id: Done(id, b"")
     world.load(for_ms=1_000, every_ms=500)
@@ -747,9 +747,9 @@ def test_an_overtaken_node_that_falls_silent_receives_no_call():
     world.nodes[A].quorum_ms = 400
     world.load(for_ms=2_000)
     assert set(world.targets(ListKeys)) == {A}
-    world.nodes[A].paused_until_ms = 10 * OVERTAKEN_MS
+    world.nodes[A].paused_until_ms = 10 * EVIDENCE_MS
 
-    world.reset().load(for_ms=2 * OVERTAKEN_MS)
+    world.reset().load(for_ms=2 * EVIDENCE_MS)
 
     assert set(world.targets()) == {B}
 

@@ -52,11 +52,10 @@ def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owne
     for _ in range(1_000):
         owners = tuple(map(any_link, "abc"))
         request = random.choice([GET, PUT, ListKeys(bytes(16), "", 0, "default", 0)])
-        tried = random.choice([0, 0, 1])
         twins = tuple(map(copy, owners))
         policy = retry_policy(request, routes, value_bytes=0, is_bound=False)
-        chosen = routes.pick(request, policy.first_node, owners[:tried], owners)
-        expected = routes._pick_near(request, twins[:tried], twins)
+        chosen = routes.pick(request, policy.first_node, (), owners)
+        expected = routes._pick_near(request, twins)
 
         assert (chosen and astuple(chosen)) == (expected and astuple(expected))
 
@@ -76,6 +75,32 @@ def test_a_write_goes_to_the_first_healthy_owner_or_joins_a_run(message, tried: 
     run = Link("run", member="alive", up=True, outstanding={b"a": 0}, run_requests_left=1, run_bytes_left=RUN_BYTES_MAX)
     owners = Link("disconnected", member="alive"), Link("first", member="alive", up=True), run
 
-    policy = retry_policy(message, Routes([]), value_bytes=0, is_bound=False)
+    routes = Routes([])
+    routes.links = {link.address: link for link in owners}
 
-    assert Routes([]).pick(message, policy.first_node, owners[:tried], owners).address == expected
+    policy = retry_policy(message, routes, value_bytes=0, is_bound=False)
+
+    assert routes.pick(message, policy.first_node, owners[:tried], owners).address == expected
+
+
+@pytest.mark.parametrize(
+    ("first_node", "healthy"),
+    [("first_owner", "far busy idle"), ("first_near", "busy idle far"), ("any_near", "idle busy far")],
+)
+def test_later_attempts_use_all_responsive_owners_before_other_nodes(first_node, healthy) -> None:
+    tried = Link("tried", member="alive", up=True)
+    owners = (
+        Link("silent", member="alive", up=True, is_unresponsive=True),
+        tried,
+        Link("doubted", member="down", up=True),
+        Link("far", member="alive", up=True, distance_ms=80),
+        Link("busy", member="alive", up=True, outstanding={b"a": 0}),
+        Link("idle", member="alive", up=True),
+    )
+    routes = Routes([])
+    routes.links = {link.address: link for link in (Link("other", member="alive", up=True), *owners)}
+
+    ranked = routes.ranked(owners, first_node, [tried])
+
+    assert " ".join(link.address for link in ranked) == f"{healthy} doubted other tried silent"
+    assert routes.pick(PUT, first_node, (), owners=(routes.at("doubted"),)).member == "alive"

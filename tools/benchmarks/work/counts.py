@@ -58,6 +58,7 @@ WORKLOADS = {
     "linearizable-put": Workload("put", LINEARIZABLE),
     "gets-of-16-clients": Workload("get", clients=16),
     "puts-of-16-clients": Workload("put", clients=16),
+    "gets-of-8-threads": Workload("get", in_flight=8),
     "pipelined-gets": Workload("get", in_flight=64),
     "pipelined-puts": Workload("put", in_flight=64),
     "pipelined-linearizable-gets": Workload("get", LINEARIZABLE, in_flight=64),

@@ -160,7 +160,7 @@ class Attempts:
     def _on_success(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         sent_at_ms, request_type = link.outstanding.get(call.id), type(call.request)
         if sent_at_ms is not None and (request_type in DATA_REQUESTS or call.policy.is_comparable):
-            self._health.on_success(link, request_type, now_ms - sent_at_ms, is_comparable=call.policy.is_comparable)
+            self._health.on_success(link, request_type, sent_at_ms, now_ms, is_comparable=call.policy.is_comparable)
         if call.stalled_at:
             self._failover.on_overtaking(call, link, now_ms)
         if call.attempts_open > 1 and link is call.first_coordinator and call.policy.needs_confirmation:
@@ -321,14 +321,16 @@ class Attempts:
     def _on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> list[Effect]:
         """Hedge the call, move it to another node, or keep waiting.
 
-        After a hedge, the first node still decides how the call fails.
+        After a hedge, the first node still decides how the call fails. A call that leaves a non-owner moves instead,
+        so that its one hedge remains for a second owner.
         """
         timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
         decision = self._failover.on_unanswered(call, link, now_ms)
         if not isinstance(decision, Link):
             self.timers.wake(call, min(call.due_ms, decision))
             return []
-        if now_ms >= timeout_at_ms:
+        owners = self._routes.owners(call.request)
+        if now_ms >= timeout_at_ms or (decision in owners and link not in owners):
             call.detach()
             return [self._send(call, decision, now_ms)]
         call.is_hedged = True
@@ -418,7 +420,7 @@ class Attempts:
             self.timers.wake(call, min(call.due_ms, decision))
             return []
         call.detach()
-        link = decision or call.allow_fallbacks()
+        link = decision or self._owners_first.allow_fallbacks(call)
         return [self._send(call, link, now_ms)] if link else self._route(call, now_ms)
 
     def _retry_elsewhere(self, call: Call[Any], now_ms: int) -> list[Effect]:

@@ -32,7 +32,7 @@ from zdynamo.protocol.client import (
 from zdynamo.protocol.levels import DIRECT_READS_LEVEL, DIRECT_REGISTERS_LEVEL
 from zdynamo.protocol.traces import is_sampled
 
-IN_FLIGHT_MAX = 4  # With more calls in flight, batching at a coordinator costs less.
+IN_FLIGHT_MAX = 16  # With more calls in flight, batching at a coordinator costs less.
 LINEARIZABLE_IN_FLIGHT_MAX = 64  # These gets go to the first owners of their keys, so their batches are smaller.
 WITNESS_WAIT_MS = 20  # If the witness is this much slower than the primary, the client falls back.
 
@@ -94,7 +94,7 @@ def begin_direct_read(
     is_linearizable = get.bucket in routes.linearizable
     suspension = routes.linearizable_suspension if is_linearizable else routes.ordinary_suspension
     if len(in_flight) > (LINEARIZABLE_IN_FLIGHT_MAX if is_linearizable else IN_FLIGHT_MAX):
-        suspension.begin()
+        suspension.begin(gets=len(in_flight))  # Enough to batch all of the next such burst.
         return None
     if suspension.gets_left:
         suspension.gets_left -= 1

@@ -4,19 +4,34 @@
     Timeout         A node has been silent for a tenth of the deadline, or has ignored the call four times as long.
     Missed quorum   A node could not reach the replicas, which another node may reach.
 
-Under overload every node is slow, and extra attempts would add to the load, so they need a token from the retry budget.
-Leaving a node for a healthier one that has no backlog is free, so a failed node cannot use up the budget.
+Extra attempts, and the confirmations that follow them, would multiply an overload. These rules limit them:
+
+1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
+2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up.
+3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
+4. A node that is silent for that long loses its calls to a healthier one at any load.
+5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sized
 from functools import lru_cache
 from itertools import takewhile
 from typing import Any
 
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
-from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor
+from zdynamo.client.engine.flow.window import QUEUEING_SHARE
+from zdynamo.client.engine.health import (
+    EVIDENCE_MS,
+    LATE_MS_MIN,
+    LATE_PEAKS,
+    PROMPT_MS,
+    QUEUED_PER_MS,
+    SILENCE_MS_MIN,
+    HealthMonitor,
+    Rank,
+)
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.hedging import Budget
 from zdynamo.protocol.client import Get
@@ -28,7 +43,6 @@ RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
-BACKLOG_MS_MIN = 50  # A node has a backlog if its oldest call has waited this long, and half as long as the late one.
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
 MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
@@ -43,11 +57,12 @@ REFUSED_RETRY_MS_MIN = 250
 class Failover:
     """Chooses the further attempts of calls, within the retry budget."""
 
-    def __init__(self, routes: Routes, health: HealthMonitor) -> None:
+    def __init__(self, routes: Routes, health: HealthMonitor, backlog: Sized) -> None:
         self.calls = 0  # The number of calls so far.
         self._hedgeable_gets = 0  # Those of them to which `hedge_after_ms` applies.
         self._routes = routes
         self._health = health
+        self._backlog = backlog  # Empty unless calls are waiting for the window.
         self._budget = Budget(RETRY_SHARE, RETRY_BURST, RETRIES_PER_SECOND)
         self._gets_budget = Budget(HEDGED_GETS_SHARE, RETRY_BURST)
 
@@ -68,7 +83,8 @@ class Failover:
             peak_ms = link.peaks_ms.get(request_type, fastest_ms)
             if peak_ms < fastest_ms:
                 fastest_ms = peak_ms
-            late_ms = LATE_MS_MIN + LATE_PEAKS * fastest_ms + len(link.outstanding) // QUEUED_PER_MS
+            peaks = 1 if call.policy.is_linearizable else LATE_PEAKS
+            late_ms = LATE_MS_MIN + peaks * fastest_ms + len(link.outstanding) // QUEUED_PER_MS
             if late_ms < wait_ms:
                 wait_ms = late_ms
             if 0 < call.hedge_after_ms < wait_ms:
@@ -94,30 +110,32 @@ class Failover:
             call.hedge_after_ms = 0
             if other.is_healthy and self._gets_budget.spend(self._hedgeable_gets, now_ms):
                 return other
-        if waited_ms < (late_ms := link.late_after_ms(type(call.request), other)):
+        late_ms = link.late_after_ms(type(call.request), other, is_linearizable=call.policy.is_linearizable)
+        if waited_ms < late_ms:
             at_ms = sent_at_ms + late_ms
         elif link.progressed_at_ms >= sent_at_ms or (type(call.request) is Get and self._routes.reads_large_values):
             at_ms = timeout_at_ms
-        elif not self._should_leave(link, other, waited_ms, late_ms, now_ms):
+        elif not self._should_leave(call, link, other, late_ms, now_ms):
             at_ms = recheck_at_ms(waited_ms, now_ms)
         elif call.policy.may_hedge:
             call.stall_at(link)
             return other
         else:
             # An increment without an ID never moves, so no other node can overtake its node. Later calls need not wait.
-            if other.is_healthy and not call.can_resend and _keeps_up(other, waited_ms, now_ms):
+            if other.is_healthy and not call.can_resend and _keeps_up(other, sent_at_ms, now_ms):
                 self._avoid([link], call, now_ms)
             at_ms = timeout_at_ms
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
 
-    def _should_leave(self, link: Link, other: Link, waited_ms: int, late_ms: int, now_ms: int) -> bool:
+    def _should_leave(self, call: Call[Any], link: Link, other: Link, late_ms: int, now_ms: int) -> bool:
+        waited_ms = now_ms - link.outstanding[call.id]
         if now_ms - other.received_at_ms > waited_ms // 2:
             # If the other node is silent too, they may share a stalled disk, or the client's own network is at fault.
             self._health.ping(other, now_ms)
             return False
         if now_ms - link.received_at_ms >= late_ms:
             self._health.on_silence(link, now_ms)
-        return link.rank >= other.rank and self._can_leave(link, other, waited_ms, now_ms)
+        return self._can_leave(call, link, other, now_ms)
 
     def _on_timeout(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Move a call from an unresponsive node, or much later from a node that is only slow.
@@ -136,8 +154,8 @@ class Failover:
                 should_move = now_ms - quiet_since_ms >= 2 * call.timeout_ms
             else:
                 is_overdue = now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
-                should_move = is_silent or is_overdue or link.rank > other.rank
-            if should_move and self._can_leave(link, other, call.timeout_ms, now_ms):
+                should_move = is_silent or is_overdue or link.rank > other.rank or link.rank is Rank.OVERTAKEN
+            if should_move and self._can_leave(call, link, other, now_ms):
                 call.stall_at(link)
                 return other
         return (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
@@ -150,18 +168,17 @@ class Failover:
         """
         if len(call.tried) >= MISSED_QUORUM_NODES_MAX:
             return None
-        other = self._routes.pick(call.request, call.policy.first_node, call.tried)
-        if other is None or other in call.tried or not other.is_healthy:
-            untried = [link for link in self._routes.candidates(call.request) if link not in call.tried]
-            responsive = [link for link in untried if link.up and not link.is_unresponsive]
-            began_ms = call.due_ms - call.deadline_ms
-            other = next((link for link in responsive if link.is_healthy or link.received_at_ms >= began_ms), None)
-            if other is None:
-                for link in responsive[:MISSED_QUORUM_NODES_MAX]:
-                    self._health.ping(link, now_ms)
-                waited_ms = now_ms - call.failed_at_ms
-                is_pending = self._routes.topology is None or any(_is_pending(link, now_ms) for link in untried)
-                return recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
+        ranked = self._routes.ranked(self._routes.owners(call.request), call.policy.first_node, call.tried)
+        untried = [link for link in ranked if link not in call.tried]
+        responsive = [link for link in untried if link.up and not link.is_unresponsive]
+        began_ms = call.due_ms - call.deadline_ms
+        other = next((link for link in responsive if link.is_healthy or link.received_at_ms >= began_ms), None)
+        if other is None:
+            for link in responsive[:MISSED_QUORUM_NODES_MAX]:
+                self._health.ping(link, now_ms)
+            waited_ms = now_ms - call.failed_at_ms
+            is_pending = self._routes.topology is None or any(_is_pending(link, now_ms) for link in untried)
+            return recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
         is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
@@ -181,10 +198,21 @@ class Failover:
             needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
         return call.due_ms - retry_at_ms >= needed_ms
 
-    def _can_leave(self, link: Link, other: Link, waited_ms: int, now_ms: int) -> bool:
-        """Allow an attempt on `other` if it is healthier than `link` and keeps up, or else at the cost of a token."""
-        is_free = link.rank > other.rank and _keeps_up(other, waited_ms, now_ms)
-        return is_free or self._budget.spend(self.calls, now_ms)
+    def _can_leave(self, call: Call[Any], link: Link, other: Link, now_ms: int) -> bool:
+        """Apply rules 1 to 4 to an attempt on `other`."""
+        sent_at_ms = link.outstanding[call.id]
+        # An unused node may only seem idle, so the one that has served a call most recently must keep up too.
+        others = (each for each in self._routes.links.values() if each is not link and each.is_healthy)
+        latest = max(others, key=lambda each: each.served_at_ms, default=other)
+        keeps_up = _keeps_up(other, sent_at_ms, now_ms) and _keeps_up(latest, sent_at_ms, now_ms)
+        if link.rank > other.rank:
+            patience_ms = QUEUEING_SHARE * call.deadline_ms
+            if self._backlog and now_ms - sent_at_ms <= patience_ms:
+                return False
+            if keeps_up or now_ms - max(sent_at_ms, link.received_at_ms) > patience_ms:
+                return True
+        has_capacity = keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN
+        return has_capacity and self._budget.spend(self.calls, now_ms)
 
 
 def take_backoff_ms(call: Call[Any]) -> int:
@@ -201,10 +229,14 @@ def _timeout_ms(deadline_ms: int, silence_ms: int) -> int:
     return timeout_ms if timeout_ms >= silence_ms else max(SILENCE_MS_MIN, min(silence_ms, deadline_ms * 3 // 4))
 
 
-def _keeps_up(link: Link, waited_ms: int, now_ms: int) -> bool:
-    """Return True if a node has no backlog, compared with a call that has waited this long elsewhere."""
-    backlog_ms = now_ms - next(iter(link.outstanding.values()), now_ms)
-    return backlog_ms <= max(BACKLOG_MS_MIN, waited_ms // 2)
+def _keeps_up(link: Link, sent_at_ms: int, now_ms: int) -> bool:
+    """Return True if a node serves calls in half the time that one has waited elsewhere since `sent_at_ms`."""
+    limit_ms = max(PROMPT_MS, (now_ms - sent_at_ms) // 2)
+    if link.latency_ms > limit_ms and now_ms - link.served_at_ms < EVIDENCE_MS:
+        return False
+    # An unanswered call shows a queue, unless the node has since served a newer one.
+    oldest_at_ms = next(iter(link.outstanding.values()), now_ms)
+    return now_ms - oldest_at_ms <= limit_ms or link.served_at_ms - link.latency_ms > sent_at_ms
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:

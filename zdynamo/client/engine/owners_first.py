@@ -50,7 +50,8 @@ class OwnersFirst:
         available_ms = call.due_ms - call.first_missed_at_ms
         if waited_ms >= available_ms // 2 or not self.applies_to(call, all_owners, now_ms):
             return None
-        owners = [link for link in all_owners if _may_complete(link, call, now_ms)]
+        ranked = self._routes.ranked(all_owners, call.policy.first_node, call.tried)
+        owners = [link for link in ranked if link in all_owners and _may_complete(link, call, now_ms)]
         if (self._routes.topology and not owners) or len(call.missed_at) >= MISSED_QUORUM_NODES_MAX:
             return None
         # An attempt that is lost would make the outcome unknown, so a quiet owner must first respond to a probe.
@@ -63,7 +64,17 @@ class OwnersFirst:
             return None
         if not ready or any(call.id in link.outstanding for link in ready):
             return recheck_at_ms(waited_ms, now_ms)
-        return min(ready, key=lambda link: call.tried.index(link) if link in call.tried else -1)
+        return ready[0]
+
+    def allow_fallbacks(self, call: Call[Any]) -> Link | None:
+        """Let the nodes that have responded try again with fallbacks, and return the best that missed the quorum."""
+        call.tried = [link for link in call.tried if call.id in link.outstanding]
+        ranked = self._routes.ranked(self._routes.owners(call.request), call.policy.first_node, call.tried)
+        best = next((link for link in ranked if link.up and link in call.missed_at), None)
+        call.owners_only = False
+        call.missed_at = ()
+        call.stalled_at = ()
+        return best
 
 
 def _may_complete(owner: Link, call: Call[Any], now_ms: int) -> bool:

@@ -6,9 +6,11 @@ once. A *pipelining* client would lose too much throughput, and keeps them in it
 last-write-wins bucket.
 
 In a linearizable bucket, every request goes to the first healthy owner, because competing proposers delay each other.
+
+`Routes.ranked` is the order of the nodes for every later attempt: a hedge, a retry, or a request with fallbacks.
 """
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from msgspec import Struct
@@ -69,8 +71,8 @@ class Suspension(Struct):
     gets_left: int = 0
     misses: int = 0  # Recent direct reads that needed a coordinator, less those that hits have paid for.
 
-    def begin(self) -> None:
-        self.gets_left = self.length
+    def begin(self, gets: int = SUSPENDED_GETS) -> None:
+        self.gets_left = gets if gets < self.length else self.length
 
     def on_hit(self) -> None:
         if self.misses:
@@ -138,51 +140,72 @@ class Routes:
         return [link for link in self.links.values() if not link.opened and (link.bootstrap or link.member)]
 
     def pick(
-        self, request: ClientRequest, first_node: FirstNode, tried: Collection[Link], owners: tuple[Link, ...] = ()
+        self, request: ClientRequest, first_node: FirstNode, tried: Sequence[Link], owners: tuple[Link, ...] = ()
     ) -> Link | None:
-        """Return a healthy owner not yet tried, else the best other node, or None if none is connected.
+        """Return the node for a call's next attempt, or None if none is connected.
 
         A caller that has looked up the `owners` can pass them.
         """
         owners = owners or self.owners(request)
+        if not tried and (owner := self._pick_healthy_owner(request, first_node, owners)):
+            return owner
+        return next((link for link in self.ranked(owners, first_node, tried) if link.up), None)
+
+    def ranked(self, owners: Sequence[Link], first_node: FirstNode, tried: Sequence[Link]) -> list[Link]:
+        """Return the members and bootstrap nodes in the order in which a call uses them.
+
+        Ownership precedes health: a node's rank may stem from other keys, and a non-owner needs the same owners.
+        A first attempt may be the only one, so it does not prefer an owner that is reported as down.
+        """
+        healthy = [link for link in owners if link.is_healthy and link not in tried]
+        near = recovered(nearest(healthy)) if healthy and first_node != "first_owner" else healthy
+        is_batched = first_node == "any_near" or (first_node == "first_near_unless_pipelining" and self.is_pipelining)
+        ordered = owners if first_node == "first_owner" else () if is_batched else near
+
+        def preference(link: Link) -> tuple[bool, int, bool, Rank, bool, int]:
+            tried_at = tried.index(link) if link in tried else -1
+            cost = ordered.index(link) if link in ordered else len(link.outstanding) + link.distance_ms // NEAR_MS
+            is_owner = link in owners and (tried or link.rank < Rank.DOUBTED)
+            return link.is_unresponsive, tried_at, not is_owner, link.rank, link not in near, cost
+
+        return sorted(self.nodes(), key=preference)
+
+    def _pick_healthy_owner(
+        self, request: ClientRequest, first_node: FirstNode, owners: tuple[Link, ...]
+    ) -> Link | None:
         if first_node == "first_owner":
             for link in owners:
-                if link.is_healthy and link not in tried:
+                if link.is_healthy:
                     return link
-            return self._pick_any(owners, list(tried), is_ordered=True)
+            return None
         if first_node == "first_near" or (first_node == "first_near_unless_pipelining" and not self.is_pipelining):
-            return self._pick_near(request, tried, owners, prefers_first=True)
-        if (type(request) is Put or type(request) is Get) and not tried:
+            return self._pick_near(request, owners, prefers_first=True)
+        if type(request) is Put or type(request) is Get:
             # Shortcut: if the longest run is at a near, healthy owner, the other owners need not be compared.
             size = len(request.value) if type(request) is Put else self.last_read_bytes
             run = _longest_run(owners, size)
             if run and run.distance_ms <= NEAR_MS and not run.is_recovering and run.is_healthy:
                 return run.extend_run(size)
-        return self._pick_near(request, tried, owners)
+        return self._pick_near(request, owners)
 
     def _pick_near(
-        self, request: ClientRequest, tried: Collection[Link], owners: tuple[Link, ...], *, prefers_first: bool = False
+        self, request: ClientRequest, owners: tuple[Link, ...], *, prefers_first: bool = False
     ) -> Link | None:
         healthy: list[Link] = []
         has_worse = False
         for link in owners:
-            if link.is_healthy and link not in tried:
+            if link.is_healthy:
                 healthy += (link,)
                 has_worse = has_worse or link.is_recovering or link.distance_ms > NEAR_MS
         if not healthy:
-            return self._pick_any(owners, list(tried), is_ordered=False)
+            return None
         near = recovered(nearest(healthy)) if has_worse else healthy
         if prefers_first:
             return near[0]
-        if tried or type(request) is ListKeys:
+        if type(request) is ListKeys:
             return _least_busy(near)
         size = len(request.value) if type(request) is Put else 0 if type(request) is Modify else self.last_read_bytes
         return (_longest_run(near, size) or _begin_run(near)).extend_run(size)
-
-    def candidates(self, request: ClientRequest) -> list[Link]:
-        """Return all members and bootstrap nodes, by health, and with the owners first among equals."""
-        owners = self.owners(request)
-        return sorted(self.nodes(), key=lambda link: (link.rank, link not in owners))
 
     def quorum_probe(self, request: ClientRequest) -> ListKeys | None:
         """Return a read that needs the same replicas as the request, and transfers no value."""
@@ -271,19 +294,6 @@ class Routes:
         for bucket in topology.layout.buckets:
             if bucket.consistency == "linearizable" and bucket.state == "active":
                 self.linearizable.add(bucket.settings.name)
-
-    def _pick_any(self, owners: Sequence[Link], tried: list[Link], *, is_ordered: bool) -> Link | None:
-        """Return the best node that is responsive, or else any, preferring the least recently tried."""
-
-        def preference(link: Link) -> tuple[bool, int, Rank, bool, int]:
-            tried_at = tried.index(link) if link in tried else -1
-            is_owner = link in owners
-            cost = (
-                owners.index(link) if is_ordered and is_owner else len(link.outstanding) + link.distance_ms // NEAR_MS
-            )
-            return link.is_unresponsive, tried_at, link.rank, not is_owner, cost
-
-        return min(self.up(), key=preference, default=None)
 
 
 def _longest_run(owners: Sequence[Link], size: int) -> Link | None:

@@ -1,1 +1,1 @@
-"""Runs that bound the latency of every call while one node is impaired."""
+"""Runs that bound the latency of every call while one node is impaired or the network is split."""

@@ -1,4 +1,4 @@
-"""The faults of a latency run. Each impairs one node until the run ends, or makes a rebalance roll back."""
+"""The faults of a latency run. Each impairs a node or the network until the run ends, or rolls back a rebalance."""
 
 from collections.abc import Callable
 from functools import partial
@@ -24,6 +24,12 @@ def _pause(simulation: Simulation, name: str, hosts: list[str], random: Random) 
 def _isolate(simulation: Simulation, name: str, hosts: list[str], random: Random) -> str:
     simulation.network.isolate(name, simulation.nodes)
     return name
+
+
+def _split(simulation: Simulation, name: str, hosts: list[str], random: Random) -> str:
+    minority = random.sample(sorted(simulation.nodes), len(simulation.nodes) // 2)
+    simulation.network.cut |= between(minority, simulation.nodes.keys() - minority)
+    return f"{', '.join(minority)} from the other nodes"
 
 
 def _stall_repeatedly(simulation: Simulation, name: str, hosts: list[str], random: Random) -> str:
@@ -69,5 +75,6 @@ IMPAIRMENTS: tuple[tuple[str, Impairment], ...] = (  # Each with the name that s
     ("slow-node", partial(_slow_down, affects_clients=True, grows=True)),
     ("slow-node", partial(_slow_down, affects_clients=False, grows=True)),
     (CANCELLED_JOIN, _join_and_cancel),
+    ("long-halves", _split),
 )
 LATENCY_FAULTS = tuple(dict(IMPAIRMENTS))

@@ -1,4 +1,4 @@
-"""A seeded run in which every call must succeed promptly while one node is impaired.
+"""A seeded run in which every call must succeed promptly while one node is impaired or the network is split.
 
 The cluster is on a LAN, with production settings and routing. Calls start at a fixed rate, whether or not earlier ones
 have returned. One client makes its first call after the fault has begun.

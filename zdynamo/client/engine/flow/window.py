@@ -2,14 +2,13 @@
 
 The window admits the calls that the cluster completes within an acceptable latency. A *round* lasts until as many calls
 have finished as were in flight. Its throughput is that number divided by their latency (Little's law), and the next
-size is the throughput times the acceptable latency, which has two bounds:
+size is the throughput times the acceptable latency. The rules are:
 
-    Twice the latency of a standard window    Latency that rises with the window is queueing, which delays other
-                                              clients. Latency that does not is distance, which needs a larger window.
-    A quarter of the time to spare            This bound may shrink the window below the standard size, so that many
-                                              clients together do not queue more work than their deadlines allow.
-
-A call that takes much longer than the others is waiting for a fault, and gives up its place.
+1. The *standard* window fits the round trip, which is the latency of the fastest round.
+2. Only probes can show that the round trip has grown, because a slow call may have met a pause or an overload.
+3. The window grows until its latency is twice that of a standard window, judged by the faster of two rounds.
+4. It shrinks if calls queue for a quarter of their time to spare, so that many clients meet their deadlines.
+5. A call that takes much longer than the others is waiting for a fault, and gives up its place.
 """
 
 from itertools import takewhile
@@ -19,6 +18,7 @@ from typing import Any
 from msgspec import Struct
 
 from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.health import HealthMonitor
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
 from zdynamo.protocol.client import ConditionFailed, OutcomeUnknown, Overloaded, QuorumNotMet
 from zdynamo.protocol.request_types import SUCCESS_RESPONSES
@@ -27,6 +27,7 @@ WINDOW = 256  # The standard size for nearby nodes, which it keeps busy.
 WINDOW_MIN = 16
 PRESUMED_CALLS_PER_MS = 25  # The throughput that a lightly loaded client presumes, because it cannot measure any.
 PRESUMED_WINDOW_MAX = 2_000  # The default of `limits.requests_max`.
+QUEUEING_SHARE = 1 / 4  # The part of its deadline for which a call may queue at the nodes.
 BATCHING_MS = 30  # Further acceptable queueing, because nodes serve a larger batch at a lower cost per call.
 STALLED_MS = 100  # A call gives up its place after this time plus twice the latency of other calls.
 
@@ -53,11 +54,13 @@ class Round(Struct):
 class Window:
     """The calls that have a place in the window. Invariant: `load` is the sum of their weights."""
 
-    def __init__(self) -> None:
+    def __init__(self, health: HealthMonitor) -> None:
         self.size: float = WINDOW
         self.load = 0
         self.latency_ms = 0.0  # Of the last round.
         self.deadline_ms = 0.0  # The mean of the last round.
+        self._health = health
+        self._fastest_ms = inf  # The latency of the fastest round.
         self._standard_size: float = WINDOW  # Larger if even a light load has a long round trip.
         self._standard_ms = inf  # The latency with about a standard window or less.
         self._unloaded_ms = inf  # The latency with the smallest window.
@@ -110,12 +113,14 @@ class Window:
         load = totals.load
         served = totals.finished - totals.unserved
         self.deadline_ms = totals.deadlines_ms / totals.finished
-        self.latency_ms = latency_ms
         if served > totals.finished / 2:
             self._update_baselines(load, latency_ms)
-        presumed_size = max(WINDOW, min(PRESUMED_WINDOW_MAX, PRESUMED_CALLS_PER_MS * latency_ms))
+        self.latency_ms = latency_ms
+        self._fastest_ms = min(self._fastest_ms, latency_ms)
+        round_trip_ms = max(self._fastest_ms, min(latency_ms, self._health.distance_ms))
+        presumed_size = max(WINDOW, min(PRESUMED_WINDOW_MAX, PRESUMED_CALLS_PER_MS * round_trip_ms))
         if load < WINDOW_MIN:
-            if served and latency_ms < self.deadline_ms / 4:
+            if served and latency_ms < QUEUEING_SHARE * self.deadline_ms:
                 self.size = self._standard_size = presumed_size
             return
         self._standard_size = min(self._standard_size, presumed_size)
@@ -124,13 +129,13 @@ class Window:
         if by_queueing > load:  # The round has not shown that a larger window would queue.
             by_queueing = max(by_queueing, self.size)
         unloaded_ms = min(self._unloaded_ms, latency_ms)
-        by_deadline = calls_per_ms * (unloaded_ms + (self.deadline_ms - unloaded_ms) / 4)
+        by_deadline = calls_per_ms * (unloaded_ms + QUEUEING_SHARE * (self.deadline_ms - unloaded_ms))
         halved = min(load, self.size) / 2  # One bad round may be only a pause.
         self.size = max(WINDOW_MIN, halved, min(by_queueing, by_deadline))
 
     def _update_baselines(self, load: int, latency_ms: float) -> None:
         """Lower a baseline at any load, but raise it only at its own, to which the window shrinks if it is too low."""
         if load <= self._standard_size + WINDOW_MIN or latency_ms < self._standard_ms:
-            self._standard_ms = latency_ms
+            self._standard_ms = min(latency_ms, self.latency_ms or inf)
         if min(load, self.size) <= WINDOW_MIN or latency_ms < self._unloaded_ms:
             self._unloaded_ms = latency_ms

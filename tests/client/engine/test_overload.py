@@ -1,0 +1,98 @@
+"""A client does not make a slow cluster slower, by its retries or by its window."""
+
+from random import Random
+
+import pytest
+from support.busy_nodes import BusyNodes
+
+from zdynamo.client.engine.flow.control import RESERVED_PLACES
+from zdynamo.client.engine.flow.window import WINDOW
+
+slow = pytest.mark.slow
+
+
+def offer_at_random(cluster, per_s, for_ms):
+    random, puts = Random(1), []
+    for _ in range(for_ms):
+        if random.random() < per_s / 1000:
+            puts.append(cluster.put(client=random.randrange(len(cluster.cores))))
+        cluster.run(1)
+    return puts
+
+
+def call_in_turn(cluster, count):
+    for _ in range(count):
+        cluster.outcomes([cluster.put()])
+
+
+def burst(cluster, count):
+    return [cluster.put() for _ in range(count)]
+
+
+@slow
+@pytest.mark.parametrize(
+    ("clients", "per_s", "silent_ms", "every_ms"),
+    [(1, 500, 600, 1_000), (4, 500, 100, 150), (40, 200, 100, 150), (40, 175, 600, 1_000), (40, 275, 0, 1_000)],
+)
+def test_retries_do_not_multiply_the_load_of_busy_nodes(clients, per_s, silent_ms, every_ms):
+    cluster = BusyNodes(250, clients=clients, silent_ms=silent_ms, every_ms=every_ms)
+
+    puts = offer_at_random(cluster, per_s, for_ms=12_000)
+
+    assert cluster.successes(puts) >= 0.9 * min(len(puts), 12 * 250)
+    assert cluster.retries <= 0.15 * cluster.first_attempts
+
+
+@slow
+def test_a_client_with_a_backlog_waits_for_nodes_that_pause_in_turn():
+    cluster = BusyNodes(500, silent_ms=600)
+    burst(cluster, 2_000)
+
+    cluster.run(2_100)
+
+    assert cluster.retries <= 0.02 * cluster.first_attempts
+
+
+@slow
+def test_a_client_with_a_backlog_leaves_a_node_that_stays_silent():
+    cluster = BusyNodes(500)
+    cluster.silent_ms = cluster.every_ms = 60_000
+
+    puts = burst(cluster, 2_000)
+
+    assert max(map(cluster.latency_ms, puts[:WINDOW])) <= 3_500
+    assert cluster.successes(puts[:WINDOW]) == WINDOW
+
+
+@pytest.mark.parametrize("slow_calls", [1, 30])
+def test_slow_calls_to_near_nodes_do_not_enlarge_the_window(slow_calls):
+    cluster = BusyNodes(10_000)
+    call_in_turn(cluster, 3)
+    cluster.per_s = 10
+    call_in_turn(cluster, slow_calls)
+
+    burst(cluster, 2 * WINDOW)
+
+    assert cluster.cores[0].in_flight <= WINDOW + 3 * RESERVED_PLACES
+
+
+def test_a_stalled_round_does_not_enlarge_the_window():
+    cluster = BusyNodes(10_000)
+    call_in_turn(cluster, 3)
+    cluster.busy_until_ms = cluster.now_ms + 90
+    cluster.outcomes(burst(cluster, WINDOW))
+
+    burst(cluster, 2 * WINDOW)
+
+    assert cluster.cores[0].in_flight <= WINDOW + 3 * RESERVED_PLACES
+
+
+def test_links_that_have_become_slow_enlarge_the_window():
+    cluster = BusyNodes(10_000)
+    call_in_turn(cluster, 3)
+    cluster.distance_ms = 80
+    call_in_turn(cluster, 20)
+
+    burst(cluster, 3 * WINDOW)
+
+    assert cluster.cores[0].in_flight == 3 * WINDOW
