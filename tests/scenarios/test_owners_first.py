@@ -208,7 +208,7 @@ def test_two_slow_owners_leave_time_for_fallbacks(write):
 
 
 @pytest.mark.slow
-def test_fallbacks_keep_replacing_two_slow_owners():
+def test_two_slow_owners_do_not_exhaust_the_budget_for_fallbacks():
     scene = Scene()
     db = scene.cluster.client(beside=scene.owners[0])
     scene.delay_other_owners(1_000)

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, get, put, request_id, responses, sent, view
 
 from zdynamo.core.events import PeerUnreachable, Send, Tick
+from zdynamo.core.peers.timeouts import FALLBACK_BURST
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Done, OutcomeUnknown, QuorumNotMet
@@ -15,6 +16,7 @@ from zdynamo.protocol.peer import (
     FetchReplicas,
     ReplicaRefused,
     ReplicasAgreed,
+    ReplicaStored,
     StoreHint,
     StoreHints,
     StoreReplicas,
@@ -158,3 +160,14 @@ def test_owners_only_has_no_effect_before_its_feature_level():
     node = busy_node(down="bc", level=FeatureLevel(active=OWNERS_FIRST_LEVEL - 1, prepared=OWNERS_FIRST_LEVEL))
 
     assert messages(node.submit(OWNERS_ONLY[0])) == [("d", StoreHint), ("e", StoreHint)]
+
+
+def test_attempts_with_owners_only_do_not_use_up_the_fallbacks_of_their_retries():
+    node = busy_node()
+
+    for number in range(int(FALLBACK_BURST)):
+        node.submit(replace(put(number), owners_only=True))
+        node.monotonic_ms += node.limits.replica_timeout_ms
+        hints = dict(sent(node.step(Tick()), StoreHint))
+
+        assert outcomes(node.receive("d", ReplicaStored(hints["d"].request))) == [OutcomeUnknown]

@@ -9,7 +9,7 @@ from support.records import record
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.get import LINGER
 from zdynamo.core.events import Effect, PeerUnreachable
-from zdynamo.core.peers.timeouts import TIMEOUTS_MAX
+from zdynamo.core.peers.timeouts import FALLBACK_BURST, TIMEOUTS_MAX
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
@@ -90,12 +90,12 @@ def test_fallback_latency_is_measured_from_its_own_request() -> None:
     assert node.node._peer_timeouts.timeout_ms(node.fallbacks, 0) == TIMEOUT_MS
 
 
-def test_unresponsive_unsuspected_owners_are_replaced_in_all_requests() -> None:
+def test_unresponsive_unsuspected_owners_are_replaced_in_a_tenth_of_requests() -> None:
     node = NodeOfFive(limits=replace(LIMITS, full_reads_per_s=200))
     for number in range(200):
         node.submit(get(number, node.name))
 
-    assert len(sent(node.advance(TIMEOUT_MS), FetchReplica)) == 200 * len(node.others)
+    assert len(sent(node.advance(TIMEOUT_MS), FetchReplica)) == FALLBACK_BURST
 
 
 @pytest.mark.parametrize("r", [2, 3])

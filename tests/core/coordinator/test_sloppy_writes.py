@@ -26,7 +26,7 @@ from support.nodes import (
 
 from zdynamo.core.coordinator.forwarding import PATIENCE
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Tick, ViewChanged
-from zdynamo.core.peers.timeouts import TIMEOUTS_MAX
+from zdynamo.core.peers.timeouts import FALLBACK_BURST, TIMEOUTS_MAX
 from zdynamo.core.pending import SCAN_MS
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.hints import HintBacklog
@@ -244,10 +244,30 @@ def test_fallback_latency_is_measured_from_its_own_request() -> None:
     assert node.node._peer_timeouts.timeout_ms(node.fallbacks, 0) == TIMEOUT_MS
 
 
-def test_unresponsive_unsuspected_owners_are_replaced_in_all_requests() -> None:
+def test_unresponsive_unsuspected_owners_are_replaced_in_a_tenth_of_requests() -> None:
+    """Under overload all owners are slow, and fallbacks would add more load."""
+    node = NodeOfFive()
+    puts = 200
+    for number in range(puts):
+        node.submit(put(number, node.name))
+
+    effects = node.advance(TIMEOUT_MS)
+
+    assert len(sent(effects, StoreHint)) == FALLBACK_BURST
+    for number in range(puts):
+        node.submit(put(puts + number, node.name))
+    assert len(sent(node.advance(TIMEOUT_MS), StoreHint)) == puts // 10
+
+
+def test_unresponsive_suspects_are_replaced_in_all_requests() -> None:
     node = NodeOfFive()
     for number in range(200):
         node.submit(put(number, node.name))
+    seen = view(others="bcde", layout="abcde", number=2)
+    suspected = tuple(
+        type(each)(each.record, "suspect" if each.record.id in node.others else "alive", 0.0) for each in seen.members
+    )
+    node.step(ViewChanged(type(seen)(seen.number, seen.cluster, seen.constants, seen.me, suspected, seen.layout, 0)))
 
     assert len(sent(node.advance(TIMEOUT_MS), StoreHint)) == 400
 
@@ -638,6 +658,19 @@ def test_a_write_in_flight_on_broken_owner_connections_is_taken_over() -> None:
 
     assert set(hint_targets(node.answer_reads(effects))) == {node.fallbacks[0]}
     assert responses(effects) == []
+
+
+def test_a_tenth_of_writes_to_unresponsive_unsuspected_owners_are_taken_over() -> None:
+    """The owners are only slow, and a second write with hints would add to their load."""
+    node = NodeOfFive(owning=False)
+    puts = 200
+    for number in range(puts):
+        node.submit(put(number, node.name, b"w", deadline_ms=9000))
+
+    effects = [effect for _ in node.others for effect in node.advance(PATIENCE * TIMEOUT_MS)]
+
+    taken_over = len(sent(node.answer_reads(effects), StoreReplica)) // len(node.others)
+    assert FALLBACK_BURST <= taken_over < FALLBACK_BURST + puts // 10
 
 
 def test_nothing_is_left_in_memory_when_all_is_answered() -> None:

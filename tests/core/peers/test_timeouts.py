@@ -1,14 +1,17 @@
-"""Adaptive peer timeouts (paper 4.6)."""
+"""Adaptive peer timeouts, and the budget for replacing unsuspected peers with fallbacks (paper 4.6)."""
 
 import pytest
-from support.nodes import ManualStep
+from support.nodes import ManualStep, view
 
 from zdynamo.core.peers.timeouts import (
     BYTES_PER_MS,
+    FALLBACK_BURST,
+    FALLBACK_SHARE,
     TIMEOUT_FACTOR_MAX,
     TIMEOUTS_MAX,
     PeerTimeouts,
 )
+from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.peer import FetchReplica, PeerMessage, Ping, ReplicaFetched, ReplicaRefused, ReplicaStored
 
 TIMEOUT_MS = 100
@@ -81,6 +84,62 @@ def test_large_records_have_longer_timeouts() -> None:
     knows = PeerTimeouts(ManualStep(), TIMEOUT_MS)
 
     assert knows.timeout_ms(("b",), 100 * BYTES_PER_MS) == TIMEOUT_MS + 100
+
+
+def with_four_peers(suspects: str = "") -> PeerTimeouts:
+    placement = Placement(view(others="bcde", layout="abcde"))
+    placement.suspects = frozenset(suspects)
+    return PeerTimeouts(ManualStep(placement), TIMEOUT_MS)
+
+
+@pytest.mark.parametrize(
+    ("pings_ms", "is_free"),
+    [
+        pytest.param({"b": 900, "c": 900, "d": 1, "e": 1}, True, id="two are slow"),
+        pytest.param({"c": 1, "d": 1, "b": 900, "e": 1}, True, id="one ping is recent"),
+        pytest.param({"c": 1, "d": 1, "e": 1, "b": 900}, False, id="no ping is recent"),
+        pytest.param({"b": 900, "c": 900, "d": 900, "e": 1}, False, id="most are slow"),
+        pytest.param({"b": 900, "c": 200, "d": 200, "e": 200}, False, id="all are slow"),
+        pytest.param({"b": 150, "c": 90, "d": 90, "e": 90}, False, id="all are nearly as slow"),
+    ],
+)
+def test_replacing_a_slow_peer_is_free_only_if_it_is_an_outlier(pings_ms: dict[str, int], is_free: bool) -> None:
+    knows = with_four_peers()
+    for peer, ping_ms in pings_ms.items():
+        sent_at_ms = knows._step.now_ms
+        knows._step.move_to(sent_at_ms + ping_ms)
+        knows.round_trips.measure(peer, sent_at_ms)
+
+    replaced = sum(knows.may_replace("b") for _ in range(100))
+
+    assert replaced == (100 if is_free else FALLBACK_BURST)
+
+
+def test_replacing_a_suspect_uses_no_budget() -> None:
+    knows = with_four_peers(suspects="c")
+
+    assert all(knows.may_replace("c") for _ in range(1000))
+    assert sum(knows.may_replace("b") for _ in range(1000)) == FALLBACK_BURST
+
+
+def test_unsuspected_peers_are_replaced_in_a_tenth_of_requests() -> None:
+    knows = with_four_peers()
+    while knows.may_replace("b"):
+        pass
+
+    replaced = 0
+    for _ in range(1000):
+        knows.requests += 1
+        replaced += knows.may_replace("b")
+
+    assert 1000 * FALLBACK_SHARE - 1 <= replaced <= 1000 * FALLBACK_SHARE
+
+
+def test_unused_budget_accumulates_up_to_a_limit() -> None:
+    knows = with_four_peers()
+    knows.requests = 1_000_000
+
+    assert sum(knows.may_replace("b") for _ in range(1000)) == FALLBACK_BURST
 
 
 def time_out(knows: PeerTimeouts, peer: str, began_ms: int, now_ms: int) -> bool:

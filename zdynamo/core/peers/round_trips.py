@@ -84,6 +84,15 @@ class RoundTrips(Component):
             return []
         return [peer for peer in peers if self._count_faster(peer, peers, allowed_ms) >= needed]
 
+    def is_outlier(self, peer: NodeId) -> bool:
+        """Return True if a peer is slow while at least half of the others are not, and it lags behind one of those."""
+        if peer not in self.far_ms or not self._is_slow(peer):
+            return False
+        others = [other for other in self._samples_ms if other != peer and not self._placement.is_down(other)]
+        healthy = [other for other in others if not self._is_slow(other)]
+        # A large cluster pings few peers at a time, so one recent ping must suffice to show that not all have slowed.
+        return 2 * len(healthy) >= len(others) and self._count_faster(peer, healthy, self._slow_ms) > 0
+
     def _count_faster(self, peer: NodeId, others: Iterable[NodeId], allowed_ms: int) -> int:
         """Count the peers that are far less delayed. Their pings must be as recent, because all may have slowed."""
         ping = self._slowest_ping(peer)

@@ -16,6 +16,7 @@ from zdynamo.core.events import Effect, ToRouter
 from zdynamo.core.peers.round_trips import RoundTrips
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
+from zdynamo.hedging import Budget
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import PeerMessage, ReplicaFetched, ReplicaRefused, ReplicasAgreed, ReplicaStored
@@ -23,21 +24,25 @@ from zdynamo.protocol.peer import PeerMessage, ReplicaFetched, ReplicaRefused, R
 TIMEOUT_FACTOR_MAX = 10  # Cap on the timeout beyond the usual round trip, as a multiple of the configured timeout.
 PEAK_DECAY = 0.01  # Decay of the peak latency per faster response, for a window of about 100 responses.
 BYTES_PER_MS = 64 * 2**10  # Assumed throughput of a slow link.
+FALLBACK_SHARE = 0.1  # Fraction of requests for which a fallback may replace a peer that may only be overloaded.
+FALLBACK_BURST = 50.0  # Largest burst of such replacements.
 TIMEOUTS_MAX = 5  # Consecutive timeouts before a peer is reported. A pause of half a second stays below this.
 RESPONSES = (ReplicasAgreed, ReplicaStored, ReplicaFetched, ReplicaRefused)
 
 
 class PeerTimeouts(Component):
-    """Decides how long to wait for each peer."""
+    """Decides how long to wait for each peer, and when a fallback may replace it."""
 
     def __init__(self, step: Step, replica_timeout_ms: int) -> None:
         super().__init__(step)
         self.lost: set[NodeId] = set()  # Members that have sent nothing since their connection broke.
         self.round_trips = RoundTrips(step, slow_ms=replica_timeout_ms)
         self._timeout_ms = replica_timeout_ms
+        self.requests = 0  # Number of requests that this node has admitted.
         self._peak_ms: dict[NodeId, float] = {}  # Recent peak latency of the peers that need a longer timeout.
         self.quick_ms = replica_timeout_ms // 2  # Latencies up to this need not be passed to `answered`.
         self._timeouts: dict[NodeId, tuple[int, int]] = {}  # Number of consecutive timeouts, and time of the last.
+        self._budget = Budget(FALLBACK_SHARE, FALLBACK_BURST)
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Forget former members, and the latency of members that are down: only their responses could lower it."""
@@ -95,6 +100,19 @@ class PeerTimeouts(Component):
             if timeout_ms > cap_ms:  # A fallback still needs time.
                 timeout_ms = min(timeout_ms, cap_ms + max(map(self.round_trips.usual_ms, peers)))
         return timeout_ms + size // BYTES_PER_MS
+
+    def may_replace(self, *peers: NodeId) -> bool:
+        """Return True if a fallback may replace unresponsive peers. Charge the budget if overload may be the cause.
+
+        Under overload all peers are slow, and unlimited replacements would add to the load. A suspect or an outlier has
+        a fault that other peers do not share, so replacing it is free.
+        """
+        is_faulty = any(peer in self._placement.suspects or self.round_trips.is_outlier(peer) for peer in peers)
+        return is_faulty or self._budget.spend(self.requests)
+
+    def refund(self, replacements: int) -> None:
+        """Return the cost of fallbacks that were not allowed to count, so that the client's retry can use them."""
+        self._budget.tokens += replacements
 
 
 def path_lost(placement: Placement, member: NodeId, cause: Literal["lost", "timeouts"]) -> list[Effect]:
