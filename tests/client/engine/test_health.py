@@ -340,6 +340,22 @@ def test_all_calls_leave_a_paused_node_promptly_although_they_exceed_the_budget(
     assert {send.message.attempt for send in world.sent if send.address != A and type(send.message) is Put} == {2}
 
 
+def test_an_earlier_stall_of_the_second_node_does_not_delay_a_hedge():
+    world = World().warm_up()
+    world.nodes[A].failure, world.nodes[B].quorum_ms = lambda id: QuorumNotMet(id, 2, 1), 400
+    world.nodes[C].quorum_ms = 3_000
+    world.load(for_ms=500, every_ms=500)
+    world.nodes[A].failure, world.nodes[B].quorum_ms, world.nodes[C].quorum_ms = None, 1, 1
+    world.run(1_000)
+    world.load(DESCRIBE, for_ms=1_000, every_ms=500)
+    world.load(for_ms=2_000, every_ms=1_000)
+    world.reset().nodes[A].paused_until_ms = 60_000
+
+    world.load(for_ms=60, every_ms=60)
+
+    assert (world.targets(), world.outcome_types) == ([A, B], {Done})
+
+
 def test_the_wait_before_a_hedge_follows_the_latency_of_the_nodes():
     world = World()
     for node in world.nodes.values():

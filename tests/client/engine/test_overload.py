@@ -3,6 +3,8 @@
 from random import Random
 
 import pytest
+from client.engine.test_core import PUT, call
+from msgspec.structs import replace
 from support.busy_nodes import BusyNodes
 
 from zdynamo.client.engine.flow.control import RESERVED_PLACES
@@ -62,6 +64,19 @@ def test_a_client_with_a_backlog_leaves_a_node_that_stays_silent():
 
     assert max(map(cluster.latency_ms, puts[:WINDOW])) <= 3_500
     assert cluster.successes(puts[:WINDOW]) == WINDOW
+
+
+def test_a_lock_renewal_leaves_a_silent_node_despite_a_backlog():
+    cluster = BusyNodes(2_000)
+    cluster.silent_ms = cluster.every_ms = 60_000
+    renewals = [call(replace(PUT, key=b"%d" % number), 5_000) for number in range(8)]
+    for renewal in renewals:
+        renewal.skips_queue = True
+        cluster.step(cluster.cores[0], renewal)
+
+    cluster.put_many([b"key-%d" % number for number in range(3_000)])
+
+    assert max(map(cluster.latency_ms, renewals)) <= 1_000
 
 
 @pytest.mark.parametrize("slow_calls", [1, 30])

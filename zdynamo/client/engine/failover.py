@@ -22,16 +22,7 @@ from typing import Any
 
 from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
 from zdynamo.client.engine.flow.window import QUEUEING_SHARE
-from zdynamo.client.engine.health import (
-    EVIDENCE_MS,
-    LATE_MS_MIN,
-    LATE_PEAKS,
-    PROMPT_MS,
-    QUEUED_PER_MS,
-    SILENCE_MS_MIN,
-    HealthMonitor,
-    Rank,
-)
+from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor, Rank
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.hedging import Budget
 from zdynamo.protocol.client import Get
@@ -122,7 +113,7 @@ class Failover:
             return other
         else:
             # An increment without an ID never moves, so no other node can overtake its node. Later calls need not wait.
-            if other.is_healthy and not call.can_resend and _keeps_up(other, sent_at_ms, now_ms):
+            if other.is_healthy and not call.can_resend and self._health.keeps_up(other, sent_at_ms, now_ms):
                 self._avoid([link], call, now_ms)
             at_ms = timeout_at_ms
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
@@ -204,10 +195,10 @@ class Failover:
         # An unused node may only seem idle, so the one that has served a call most recently must keep up too.
         others = (each for each in self._routes.links.values() if each is not link and each.is_healthy)
         latest = max(others, key=lambda each: each.served_at_ms, default=other)
-        keeps_up = _keeps_up(other, sent_at_ms, now_ms) and _keeps_up(latest, sent_at_ms, now_ms)
+        keeps_up = all(self._health.keeps_up(each, sent_at_ms, now_ms) for each in (other, latest))
         if link.rank > other.rank:
             patience_ms = QUEUEING_SHARE * call.deadline_ms
-            if self._backlog and now_ms - sent_at_ms <= patience_ms:
+            if self._backlog and not call.skips_queue and now_ms - sent_at_ms <= patience_ms:
                 return False
             if keeps_up or now_ms - max(sent_at_ms, link.received_at_ms) > patience_ms:
                 return True
@@ -227,16 +218,6 @@ def _timeout_ms(deadline_ms: int, silence_ms: int) -> int:
     """Return how long a node may ignore a call. `silence_ms` is the shortest silence that is abnormal."""
     timeout_ms = min(deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE
     return timeout_ms if timeout_ms >= silence_ms else max(SILENCE_MS_MIN, min(silence_ms, deadline_ms * 3 // 4))
-
-
-def _keeps_up(link: Link, sent_at_ms: int, now_ms: int) -> bool:
-    """Return True if a node serves calls in half the time that one has waited elsewhere since `sent_at_ms`."""
-    limit_ms = max(PROMPT_MS, (now_ms - sent_at_ms) // 2)
-    if link.latency_ms > limit_ms and now_ms - link.served_at_ms < EVIDENCE_MS:
-        return False
-    # An unanswered call shows a queue, unless the node has since served a newer one.
-    oldest_at_ms = next(iter(link.outstanding.values()), now_ms)
-    return now_ms - oldest_at_ms <= limit_ms or link.served_at_ms - link.latency_ms > sent_at_ms
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:
