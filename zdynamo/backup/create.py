@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, Literal
 
@@ -44,7 +45,7 @@ from zdynamo.core.membership.restored import (
     missing_members,
     with_checkpoints,
 )
-from zdynamo.core.store import OWN_KEYS
+from zdynamo.core.store import KEYS_END
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
@@ -85,6 +86,7 @@ class BackupResult(Struct):
     path: Path
     manifest: Manifest
     copied: int  # Bytes transferred, excluding reused files.
+    kept: list[Path] = []  # Backups beyond `keep` that were not deleted, because a loss followed them.
 
 
 async def create_backup(
@@ -113,8 +115,7 @@ async def create_backup(
             created = await _BackupWriter(client, folder, throttle=throttle, progress=progress).make(
                 _start_time(folder), allow_partial
             )
-            _prune(folder, created, keep)
-            return created
+            return replace(created, kept=_prune(folder, created, keep))
     except Timeout:
         raise BackupError(f"another backup is in progress in {folder}: wait for it to finish") from None
     except OSError as error:
@@ -132,17 +133,31 @@ def _start_time(folder: Path) -> datetime:
     return now
 
 
-def _prune(folder: Path, created: BackupResult, keep: int | None) -> None:
-    """Delete interrupted backups, and the cluster's oldest complete backups beyond `keep`. All others are kept."""
+def _prune(folder: Path, created: BackupResult, keep: int | None) -> list[Path]:
+    """Delete interrupted backups, and the cluster's oldest complete backups beyond `keep`.
+
+    The last backup before a loss may have the only copy of some keys. Keep such backups too, and return them.
+    """
     for unfinished in folder.glob(f"*{UNFINISHED}"):
         shutil.rmtree(unfinished)
     if keep is None or created.manifest.partial:
-        return
-    older = [path for path, _ in _complete_backups(folder, created.manifest.cluster.id)]
-    for path in [path for path in older if path != created.path and not path.is_symlink()][keep - 1 :]:
+        return []
+    backups = {created.path: created.manifest} | dict(_complete_backups(folder, created.manifest.cluster.id))
+    paths = [path for path in backups if not path.is_symlink()]
+    kept = [old for new, old in pairwise(paths[keep - 1 :]) if _has_loss_between(old, new, backups)]
+    for path in [path for path in paths[keep:] if path not in kept]:
         expired = path.with_name(path.name + UNFINISHED)
         rename_durably(path, expired)  # A partly deleted backup must not look complete.
         shutil.rmtree(expired)
+    return kept
+
+
+def _has_loss_between(old: Path, new: Path, backups: Mapping[Path, Manifest]) -> bool:
+    """Return True if the cluster may have lost data between two backups, or if the newer one is unreadable."""
+    if not backups[old].cluster.layout.may_change(backups[new].cluster.layout.member_ids):
+        return True  # Half of the owners are gone. Survivors that already own every partition record no loss.
+    latest_ms = _latest_loss_ms(new, backups[new])
+    return latest_ms is None or latest_ms > (_latest_loss_ms(old, backups[old]) or 0)
 
 
 def _complete_backups(folder: Path, cluster: str) -> list[tuple[Path, Manifest]]:
@@ -156,7 +171,7 @@ def _find_regression(folder: Path, cluster: BackedUpCluster, emptied_at_ms: Mapp
     A node reports an empty start for only a day, but its store records `emptied_at_ms` until its disk returns.
     """
     for path, previous in _complete_backups(folder, cluster.id)[:1]:
-        accepted_ms = _latest_loss_ms(path, previous) if any(emptied_at_ms.values()) else 0
+        accepted_ms = (_latest_loss_ms(path, previous) or 0) if any(emptied_at_ms.values()) else 0
         if emptied := sorted(node.name for node in cluster.members if emptied_at_ms.get(node.id, 0) > accepted_ms):
             return f"the backup could miss keys that {', '.join(emptied)} lost after {path}: {REATTACH}"
         if cluster.layout.number < previous.cluster.layout.number:
@@ -167,13 +182,15 @@ def _find_regression(folder: Path, cluster: BackedUpCluster, emptied_at_ms: Mapp
     return ""
 
 
-def _latest_loss_ms(backup: Path, manifest: Manifest) -> int:
-    """Return the time of the latest loss that any readable store of a backup has recorded, or 0."""
-    states = []
+def _latest_loss_ms(backup: Path, manifest: Manifest) -> int | None:
+    """Return the latest time at which a store of a backup recorded a loss, or 0. Return None if none is readable."""
+    times_ms = []
     for node, files in manifest.files.items():
         with suppress(StoreDamaged, OSError):
-            states += verify_checkpoint(backup / node, files, backup.parent, start=OWN_KEYS)
-    return max((each.loss_at_ms for each in states), default=0)
+            states = verify_checkpoint(backup / node, files, backup.parent, start=KEYS_END)
+            # An empty owner that learns of the loss from a peer records its empty start later than the loss.
+            times_ms.append(max((max(each.loss_at_ms, each.emptied_at_ms) for each in states), default=0))
+    return max(times_ms, default=None)
 
 
 class _BackupWriter:
@@ -214,6 +231,7 @@ class _BackupWriter:
         emptied_at_ms = await self._verify(draft, manifest)
         if regression := await asyncio.to_thread(_find_regression, self._folder, cluster, emptied_at_ms):
             if not allow_partial:
+                shutil.rmtree(draft)  # Otherwise each scheduled backup would leave one until an operator acts.
                 raise BackupError(regression)
             manifest = replace(manifest, format=manifest_format(cluster, partial=True), partial=True)
         (draft / MANIFEST_NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))

@@ -21,8 +21,9 @@ from zdynamo import Client
 from zdynamo.backup.manifest import UNFINISHED, digest_of, read_manifest
 from zdynamo.core.membership.restored import backed_up
 from zdynamo.core.replica.partitions import Partitions
-from zdynamo.core.ring.layout import amended
+from zdynamo.core.ring.layout import amended, first_layout
 from zdynamo.protocol.client import Checkpoint, CheckpointFile, CheckpointPart, CheckpointStepped, ReadCheckpoint
+from zdynamo.protocol.cluster import LayoutMember
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.storage.rocksdb import RocksStore
 
@@ -30,6 +31,7 @@ CONFIG = """
 node = {name = "a", host = "ipc://a", data = "a"}
 cluster = {found = true, n = 1, partitions = 4}
 quorum = {r = 1, w = 1}
+membership = {listen_ms = 0}
 """
 OLDER, NEWER = "2001-01-01T00-00-00-000000", "2999-01-01T00-00-00-000000"
 DAMAGES = {
@@ -406,6 +408,7 @@ def test_a_check_names_a_file_that_is_missing_from_the_backup(backup):
     assert (refused.returncode, f"{table} is damaged" in refused.stderr) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_backup_succeeds_where_file_times_and_modes_cannot_be_set(client, monkeypatch):
     def refuse(*_, **__):
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
@@ -422,11 +425,11 @@ def test_a_backup_succeeds_where_file_times_and_modes_cannot_be_set(client, monk
     assert run("restore", "backups", "--check").stdout.startswith(f"{second['backup']} is intact")
 
 
-def record_empty_start(at_ms):
+def record_loss(at_ms, emptied_at_ms=0):
     with closing(RocksStore(Path("a/store"), durability="always", disk_free_min=0)) as store:
         partition = Partitions(store)[3]
         partition.record_loss(at_ms, is_unshared=False)
-        partition.mark_emptied(at_ms)
+        partition.mark_emptied(emptied_at_ms)
         store.commit()
 
 
@@ -434,10 +437,11 @@ def test_a_backup_long_after_an_empty_start_is_partial_until_the_loss_is_accepte
     monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
     with running_node():
         good = create_backup()
-    record_empty_start(at_ms=1)
+    record_loss(at_ms=1, emptied_at_ms=2)  # As on a node that learns of the loss from a peer.
 
     with running_node():
         refused = run("backup", "backups", "--keep=1", "--full-speed")
+        assert not any(Path("backups").glob(f"*{UNFINISHED}"))
         partial = run("backup", "backups", "--keep=1", "--full-speed", "--partial", "--json")
         restored = run("restore", "backups")
         good.rename("before-the-loss")
@@ -449,6 +453,7 @@ def test_a_backup_long_after_an_empty_start_is_partial_until_the_loss_is_accepte
     assert (first.exists(), second.exists()) == (False, True)
 
 
+@pytest.mark.slow
 def test_a_node_that_missed_a_layout_does_not_replace_a_backup_of_that_layout(client, monkeypatch):
     monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
     good, manifest = read_manifest(create_backup())
@@ -458,3 +463,27 @@ def test_a_node_that_missed_a_layout_does_not_replace_a_backup_of_that_layout(cl
     refused = run("backup", "backups", "--keep=1", "--full-speed")
 
     assert (refused.returncode, "older layout" in refused.stderr, good.exists()) == (1, True, True)
+
+
+def add_former_owners(backup):
+    _, manifest = read_manifest(backup)
+    members = [*manifest.cluster.layout.members, *(LayoutMember(id, zone="", weight=100) for id in "bc")]
+    earlier = replace(manifest.cluster, layout=first_layout(members, manifest.cluster.constants))
+    (backup / "manifest.json").write_bytes(msgspec.json.encode(replace(manifest, cluster=earlier)))
+
+
+@pytest.mark.parametrize(
+    "lose", [lambda _: record_loss(at_ms=1), pytest.param(add_former_owners, marks=pytest.mark.slow)]
+)
+def test_the_last_backup_before_a_loss_is_kept_and_later_ones_are_pruned(monkeypatch, lose):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    with running_node():
+        good = create_backup()
+    lose(good)
+
+    with running_node():
+        first = create_backup()
+        second = run("backup", "backups", "--keep=1", "--full-speed")
+
+    assert (second.returncode, good.exists(), first.exists()) == (0, True, False)
+    assert f"kept {good}" in second.stderr

@@ -13,6 +13,7 @@ from support.deadlines import SETUP_MS
 from support.processes import all_own, terminate
 
 from zdynamo import Client
+from zdynamo.backup.manifest import backups_in
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
 
 pytestmark = pytest.mark.slow
@@ -136,4 +137,5 @@ def test_only_a_loss_makes_backups_partial_and_it_does_so_until_the_disks_return
         wait_until(partial(is_safe_to_stop, node))
         restart(node, keep_as="empty", mount="volume")
     assert not back_up(backups, survivor)["partial"]
-    assert not good.exists()
+    latest = Path(back_up(backups, survivor)["backup"])
+    assert [path for path, each in backups_in(backups) if not each.partial] == [latest, good]

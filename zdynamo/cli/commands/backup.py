@@ -121,6 +121,8 @@ def backup(
     missing = manifest.missing_names
     if manifest.partial:
         note(PARTIAL_WARNING)
+    for path in result.kept:
+        note(f"kept {path}, because later backups may lack some of its keys: delete it when you no longer need them")
     if as_json:
         names = [member.name for member in manifest.nodes]
         contents = {"nodes": names, "missing": missing, "partial": manifest.partial}
