@@ -155,7 +155,12 @@ def test_load_reports_the_outcome_of_every_line(run, db):
         (["put", "refused", "-"], lambda: bytes(INPUT_BYTES_MAX + 1), "standard input has more than"),
         (["put", "refused", "-", "--as-json"], huge_list, "the value has more than"),
         (["load"], lambda: b'{"key": "refused", "value": %b}' % huge_list(), "the value has more than"),
-        (["load"], lambda: b'{"key": "refused", "siblings": [{"value": %b}]}' % huge_list(), "the value has more than"),
+        pytest.param(
+            ["load"],
+            lambda: b'{"key": "refused", "siblings": [{"value": %b}]}' % huge_list(),
+            "the value has more than",
+            marks=pytest.mark.slow,
+        ),
         (["put", "refused", "v", "--ttl=36601d"], bytes, "at most 100 years"),
     ],
 )

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 from support.cli import Typed, zdynamo
 from support.clusters import eventually
+from support.deadlines import REMOVE_TIMEOUT
 from support.ipc_cluster import IpcCluster, ipc_cluster
 from support.nodes import layout_changing, layout_of
 from support.scripted_members import ANY_ID, with_member, with_topology
@@ -62,7 +63,8 @@ def test_removing_a_dead_member_restores_its_replicas_elsewhere() -> None:
         cluster.kill("d")
         cluster.wait_until_down("d")
 
-        not_asked, done = cluster.run("remove", "d"), cluster.run("remove", "d", "--yes")
+        not_asked = cluster.run("remove", "d", REMOVE_TIMEOUT)
+        done = cluster.run("remove", "d", "--yes", REMOVE_TIMEOUT)
 
         assert (alive.returncode, alive.stdout) == (1, "")
         assert "zdynamo leave d" in alive.stderr
@@ -81,14 +83,14 @@ def test_removal_without_a_majority_requires_force_and_warns_first() -> None:
             cluster.kill(name)
             cluster.wait_until_down(name)
 
-        done = cluster.run("remove", "c", "--yes")
+        done = cluster.run("remove", "c", "--yes", REMOVE_TIMEOUT)
 
         assert (done.returncode, done.stdout, done.stderr.count("\n")) == (1, "", 1)
         assert "a majority of the owners must be up" in done.stderr
         assert {member["name"]: member["status"] for member in json_output(cluster, "members")}["c"] == "member"
 
-        unconfirmed = cluster.run("remove", "c", "--force")
-        first, second = (cluster.run("remove", name, "--force", "--yes") for name in "cb")
+        unconfirmed = cluster.run("remove", "c", "--force", REMOVE_TIMEOUT)
+        first, second = (cluster.run("remove", name, "--force", "--yes", REMOVE_TIMEOUT) for name in "cb")
 
         assert (unconfirmed.returncode, first.returncode, second.returncode) == (2, 0, 0)
         assert "lost permanently" in unconfirmed.stderr
@@ -155,11 +157,12 @@ def test_a_zone_is_checked_and_removed_as_a_unit():
         two_zones = cluster.run("safe", "stop", "--zone", "east", "--zone", "west")
         cluster.kill("d")
         cluster.wait_until_down("d")
-        half_down = cluster.run("remove", "--zone", "east", "--yes")
+        half_down = cluster.run("remove", "--zone", "east", "--yes", REMOVE_TIMEOUT)
         cluster.kill("e")
         cluster.wait_until_down("e")
 
-        verdict, done = cluster.run("safe", "remove", "--zone=east"), cluster.run("remove", "--zone=east", "--yes")
+        verdict = cluster.run("safe", "remove", "--zone=east")
+        done = cluster.run("remove", "--zone=east", "--yes", REMOVE_TIMEOUT)
 
         assert (two_zones.returncode, half_down.returncode) == (1, 1)
         assert "d, e and a are needed by" in two_zones.stderr

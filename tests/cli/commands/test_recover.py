@@ -5,7 +5,7 @@ import json
 import pytest
 from harness.cluster import wait_until
 from msgspec.structs import replace
-from support.deadlines import SETUP_MS
+from support.deadlines import REMOVE_TIMEOUT, SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.scripted_members import ANY_ID
 from support.snapshots import description, voting_snapshot
@@ -64,7 +64,7 @@ def test_a_sole_survivor_serves_after_forced_removals_and_recovery(cluster):
     for name in "bc":
         cluster.wait_until_down(name)
 
-    removals = [cluster.run("remove", name, "--force", "--yes") for name in "bc"]
+    removals = [cluster.run("remove", name, "--force", "--yes", REMOVE_TIMEOUT) for name in "bc"]
     done = cluster.run("bucket", "recover", "--accept-data-loss", "--min-token", str(2**51))
 
     assert [each.returncode for each in (*removals, done)] == [0, 0, 0]

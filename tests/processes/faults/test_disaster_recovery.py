@@ -6,7 +6,7 @@ import shutil
 import pytest
 from harness.cluster import kill, states_at, wait_until
 from support.cli import as_text, zdynamo
-from support.deadlines import SETUP_MS
+from support.deadlines import REMOVE_TIMEOUT, SETUP_MS
 from support.local import local
 from support.processes import all_own
 
@@ -53,7 +53,7 @@ def test_a_lone_survivor_is_dumped_and_backed_up_and_its_backup_becomes_a_cluste
     with local(f"--data={tmp_path / 'restored'}", f"--port={free_ports(3)}") as restored:
         wait_until(lambda: [member["state"] for member in restored.json("members")].count("down") == 2)
         for node in lost:
-            assert restored.run("remove", node.name, "--force", "--yes").returncode == 0
+            assert restored.run("remove", node.name, "--force", "--yes", REMOVE_TIMEOUT).returncode == 0
         assert restored.json("get", "greeting")["value"] == "hello"
 
 
