@@ -1,4 +1,4 @@
-"""The README repeats three rates and the latencies during a pause from the benchmarks."""
+"""The README repeats three rates, the latencies during a pause and the results of Django from the benchmarks."""
 
 import re
 from pathlib import Path
@@ -32,3 +32,15 @@ def test_the_latencies_in_the_readme_equal_those_of_the_benchmark_of_node_failur
     zdynamo, leader, follower = (cell.split()[0] for cell in paused)
 
     assert first_table(performance)[-1][1:] == [f"{zdynamo} ms", f"{leader} ms (leader), {follower} ms (follower)"]
+
+
+def test_the_web_figures_in_the_readme_equal_those_of_the_benchmark_of_web_applications() -> None:
+    section = (ROOT / "README.md").read_text().split("\n## Keep users logged in\n")[1]
+    web = (ROOT / "docs" / "reference" / "benchmarks.md").read_text().split("\n### Web applications\n")[1]
+
+    django = [row for row in first_table(web) if row[0].startswith("Django")]
+    measured = [counts for _site, _runs, *counts, _p50, _p99, _p99_9, _max in django]
+    zdynamo, redis = (p50.split()[0] for *_, p50, _p99, _p99_9, _max in django)
+
+    assert [counts for _store, *counts in first_table(section)] == measured
+    assert f"{redis} ms, against {zdynamo} ms" in section
