@@ -41,6 +41,7 @@ ROOT = Path(__file__).resolve().parents[2]
 TIMEOUT_S = 60
 REDIS_OFFSET = 30  # From the first client port.
 # Public modules, with a pattern for their public names. A release has only some of these modules.
+# tests/compat/test_web.py covers `zdynamo.web`, because releases are built without its frameworks.
 MODULES = {
     "zdynamo": "",  # Names in `__all__` are always public.
     "zdynamo.client": "",
