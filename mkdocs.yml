@@ -145,4 +145,5 @@ nav:
   - Project:
       - ARCHITECTURE.md
       - CONTRIBUTING.md
+      - tools/README.md
       - CHANGELOG.md

@@ -11,7 +11,7 @@ import yaml
 from harness.releases import COMMITS
 
 ROOT = Path(__file__).parents[2]
-ROOT_PAGES = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md")
+ROOT_PAGES = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md", "tools/README.md")
 PAGES = [*(ROOT / name for name in ROOT_PAGES), *sorted((ROOT / "docs").rglob("*.md"))]
 FENCED = re.compile(r"^```.*?^```$", re.DOTALL | re.MULTILINE)
 LINK = re.compile(r"\[(?:`[^`]*`|[^\]`])*\]\(([^)\s]+)\)")
@@ -91,7 +91,7 @@ def test_every_page_is_in_the_navigation_once() -> None:
     forwarding = [name.removeprefix("/") for name in config["not_in_nav"].split()]
     nav = [*nav_of(config["nav"]), *forwarding]
 
-    missing = {str(page.relative_to(ROOT / "docs")) for page in PAGES if page.parent != ROOT} - set(nav)
+    missing = {str(page.relative_to(ROOT / "docs")) for page in ROOT.glob("docs/**/*.md")} - set(nav)
     assert missing == set(), "add it to nav in mkdocs.yml"
     assert len(nav) == len(set(nav))
     assert [name for name in nav if not any((folder / name).exists() for folder in (ROOT / "docs", ROOT))] == []
@@ -101,6 +101,7 @@ def test_repository_links_are_rewritten_for_the_site(site: dict[str, Any]) -> No
     assert site["in_site"]("see [this](docs/http.md#errors), [that](LICENSE)", "ARCHITECTURE.md") == (
         "see [this](http.md#errors), [that](LICENSE)"
     )
+    assert site["in_site"]("see [this](../docs/index.md)", "tools/README.md") == "see [this](../index.md)"
     assert site["in_site"]("see [this](../index.md), [that](../../configs/a.toml)", "guide/http.md") == (
         "see [this](../index.md), [that](../configs/a.toml)"
     )

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
-ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md")
+ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "tools/README.md")
 # The search prefers these pages, because the references and the changelog mention almost every topic.
 TASK_PAGES = ("guide/", "operations/", "quickstart.md", "consistency.md", "durability.md")
 FOLDERS = ("configs",)
@@ -28,9 +28,9 @@ def slug(heading: str, separator: str = "-") -> str:
 
 def in_site(markdown: str, page: str) -> str:
     """Rewrite links for the site, which merges the repository root with `docs/`."""
-    if page in ROOT_PAGES:
-        return markdown.replace("](docs/", "](")
     to_docs = "](" + "../" * page.count("/")
+    if page in ROOT_PAGES:
+        return markdown.replace(to_docs + "docs/", to_docs)
     return markdown.replace(to_docs + "../", to_docs)
 
 
