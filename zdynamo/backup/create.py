@@ -72,8 +72,9 @@ NO_VOTING_MAJORITY = (
 )
 WAIT = "wait until those nodes are up and have recovered, or pass --partial"
 REATTACH = (
-    "reattach the disks of the nodes that started empty, or pass --partial; if you accept the loss, move the earlier "
-    "backups to another directory, and pass --partial while zdynamo status reports the empty start (24 hours)"
+    "reattach the disks of the nodes that started empty, or restore them from an earlier backup; meanwhile, --partial "
+    "saves the remaining data; if you accept the loss, move the earlier backups to another directory, and use "
+    "--partial until 24 hours after the empty start"
 )
 
 Files = tuple[CheckpointFile, ...]

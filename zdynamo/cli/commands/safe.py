@@ -65,6 +65,11 @@ def safe(
         note(summarize_violations(members, violations))
     else:
         show_line(f"safe to {action} {member_names(members)}: {summarize_survivors(ids, snapshot)}")
+    emptied = sorted(each.name for each in snapshot.descriptions.values() if each.counters.get("partitions.emptied"))
+    if emptied and not as_json:
+        note(
+            f"{join_names(emptied)} started empty, so keys may be missing: reattach the disks before other maintenance"
+        )
     if violations:
         raise typer.Exit(FAILED)
 
