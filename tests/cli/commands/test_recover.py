@@ -42,7 +42,8 @@ def test_recovery_after_two_lost_disks_needs_consent_and_every_owner(cluster):
     report = cluster.run("bucket", "recover")
     assert (healthy.returncode, healthy.stdout) == (0, "no partition needs recovery\n")
     assert (report.returncode, report.stdout) == (1, "too few owners have complete data in 16 partitions: 0-15\n")
-    assert "linearizable buckets need a majority" in cluster.run("safe", "stop", "b").stderr
+    assert "linearizable buckets need a majority" in cluster.run("safe", "stop", "a").stderr
+    wait_until(lambda: cluster.run("safe", "stop", "b").returncode == 0)  # It must stop to get its disk back.
     wait_until(lambda: "16 partitions have no voting majority because too few" in cluster.run("status").stdout)
 
     cluster.stop("a")
