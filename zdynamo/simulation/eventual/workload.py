@@ -26,7 +26,7 @@ STRICT, LATEST, SHORT, OPEN = "strict", "latest", "short", "default"
 SHORT_TTL_MS = 4_000
 RANGE_THINK_MS = 600  # Twice the mean pause between two ranges of a client.
 MANY = 6  # A batch has up to this many registers, plus this many other keys.
-BURST = 16  # The number of keys in a burst.
+BURST = 20  # The number of keys in a burst. A client would read up to 16 directly, outside the plain lane.
 TTLS_MS = (1_000, 5_000, 20_000)  # For individual puts and touches.
 LONG_TTL_MS = 3_000_000  # Longer than a run, and shorter than the largest clock step.
 
