@@ -25,10 +25,9 @@ from zdynamo.core.membership.restored import (
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped, ClientAnswer, DescribeCluster, Topology
 from zdynamo.protocol.cluster import Bucket, MemberRecord
 from zdynamo.protocol.internal import View
-from zdynamo.protocol.levels import NEWEST_LEVEL
+from zdynamo.protocol.levels import LOSSES_LEVEL, NEWEST_LEVEL
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.disk import Disk, SimulatedStore
-from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 GAPS_MS = (500, 4_000)  # Maximum gaps between two nodes' checkpoints. A longer gap lets more data move between them.
@@ -103,9 +102,8 @@ class SimulatedBackup:
             return
         if response.is_forming:
             return
-        nodes = self._simulation.nodes
         self._participants = sorted(live_members(response), key=lambda node: node.name)
-        recovered = {each.id for each in self._participants if each.name in nodes and _is_recovered(nodes[each.name])}
+        recovered = {each.id for each in self._participants if _is_recovered(self._simulation, each.name)}
         if not missing_members(response, recovered, min(rules.w for rules in _bucket_settings(self._simulation))):
             self._cluster = backed_up(id, response)
             self._request_all("hold")
@@ -155,8 +153,12 @@ class SimulatedBackup:
             self.made = not self._waiting
 
 
-def _is_recovered(node: SimulatedNode) -> bool:
-    return has_all_data(node.node.counters | node.node.losses.statistics())
+def _is_recovered(simulation: Simulation, name: str) -> bool:
+    if name not in simulation.nodes:
+        return False
+    node = simulation.nodes[name].node
+    is_upgraded = simulation.bootstrap_level.active < LOSSES_LEVEL  # [exemption: presumed-loss]
+    return has_all_data(node.counters if is_upgraded else node.counters | node.losses.statistics())
 
 
 def _bucket_settings(simulation: Simulation) -> tuple[Bucket, ...]:
