@@ -7,6 +7,7 @@
 Extra attempts, and the confirmations that follow them, would multiply an overload. These rules limit them:
 
 1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
+   After its timeout, a faulty owner of its key is enough, because that can make an idle node slow.
 2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up.
 3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
 4. A node that is silent for that long loses its calls to a healthier one at any load.
@@ -203,7 +204,9 @@ class Failover:
             if keeps_up or now_ms - max(sent_at_ms, link.received_at_ms) > patience_ms:
                 return True
         has_capacity = keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN
-        return has_capacity and self._budget.spend(self.calls, now_ms)
+        has_timed_out = now_ms - sent_at_ms >= call.timeout_ms
+        meets_fault = has_timed_out and any(owner.is_faulty for owner in self._routes.owners(call.request))
+        return (has_capacity or meets_fault) and self._budget.spend(self.calls, now_ms)
 
 
 def take_backoff_ms(call: Call[Any]) -> int:
