@@ -76,7 +76,7 @@ def test_all_keys_return_when_volumes_and_a_backup_return_one_at_a_time(nodes, t
         db.put_many(VALUES, bucket="sessions", ttl_ms=1)
     wait_until(lambda: sum(counter(node, "tombstones.reaped") or 0 for node in (survivor, *victims)) >= 3 * len(VALUES))
     assert back_up(backups, survivor, "--partial")["partial"]
-    refused = zdynamo("safe", "stop", survivor.name, f"--node={survivor.address}")
+    refused = as_text(zdynamo("safe", "stop", survivor.name, f"--node={survivor.address}"))
     assert (refused.returncode, "started empty, so keys may be missing" in refused.stderr) == (1, True)
 
     for node in victims:
