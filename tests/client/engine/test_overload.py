@@ -45,6 +45,25 @@ def test_retries_do_not_multiply_the_load_of_busy_nodes(clients, per_s, silent_m
     assert cluster.retries <= 0.15 * cluster.first_attempts
 
 
+def test_clients_below_their_windows_do_not_multiply_a_brief_overload():
+    cluster = BusyNodes(50, clients=4, silent_ms=100, every_ms=150)
+
+    puts = offer_at_random(cluster, per_s=100, for_ms=2_000)
+
+    assert cluster.successes(puts) == len(puts)
+    assert cluster.retries <= 0.15 * cluster.first_attempts
+
+
+def test_a_client_with_a_backlog_waits_for_a_paused_node_although_the_others_keep_up():
+    cluster = BusyNodes(2_000, silent_ms=600, every_ms=700)
+    burst(cluster, 2_000)
+
+    cluster.run(800)
+
+    assert cluster.first_attempts > WINDOW
+    assert cluster.retries == 0
+
+
 @slow
 def test_a_client_with_a_backlog_waits_for_nodes_that_pause_in_turn():
     cluster = BusyNodes(500, silent_ms=600)
@@ -55,7 +74,6 @@ def test_a_client_with_a_backlog_waits_for_nodes_that_pause_in_turn():
     assert cluster.retries <= 0.02 * cluster.first_attempts
 
 
-@slow
 def test_a_client_with_a_backlog_leaves_a_node_that_stays_silent():
     cluster = BusyNodes(500)
     cluster.silent_ms = cluster.every_ms = 60_000
