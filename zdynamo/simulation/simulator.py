@@ -76,6 +76,7 @@ class Simulation:
         self.draw_sync_ms: Callable[[], int] = lambda: 0  # Returns the duration of an fsync on a healthy disk.
         self.notes: list[tuple[int, str, LogEvent]] = []
         self.ended: list[tuple[int, str, str]] = []  # Time, name and reason for each node that stopped itself.
+        self._reverted_leavers: set[str] = set()  # Leaving nodes whose disks were replaced with an earlier copy.
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers
         self.forwarded: Counter[bytes] = Counter()  # How often each client request was forwarded.
         self.bulk_bytes = 0  # Sent in pieces.
@@ -176,10 +177,25 @@ class Simulation:
     def end(self, name: str, reason: str, *, has_left: bool) -> None:
         """Handle a node that stopped itself. Discard its disk if it has left the cluster."""
         self.kill(name)
-        if has_left:
+        if has_left or self._has_left_unaware(name):
             self.lose_disk(name)
         else:
             self.ended.append((self.time_ms, name, reason))
+
+    def _has_left_unaware(self, name: str) -> bool:
+        """Return True if a node stopped as removed, because its disk predates its leave. [exemption: reverted-leave]"""
+        if name not in self._reverted_leavers:
+            return False
+        kept = self.disks[name].kept
+        return bool(kept.fenced) and any(kept.node in view.removed for view in self.views)
+
+    def revert_disk(self, name: str, copy: Disk) -> None:
+        """Kill a node, and replace its disk with an earlier copy."""
+        view = self.nodes[name].view if name in self.nodes else None
+        if view and view.me.status == "leaving":
+            self._reverted_leavers.add(name)
+        self.kill(name)
+        self.disks[name] = copy
 
     def stop(self, name: str) -> None:
         """Stop a node gracefully: record the clean shutdown and sync its store."""

@@ -317,8 +317,7 @@ def _stale_directory(faults: FaultSchedule) -> ActiveFault:
 
     def end() -> None:
         if name in simulation.nodes and faults.may_lose():
-            simulation.kill(name)
-            simulation.disks[name] = backup
+            simulation.revert_disk(name, backup)
             faults.up(name)
 
     return ActiveFault(description, faults.span(500, 10_000), end)
@@ -340,8 +339,7 @@ def _snapshot(faults: FaultSchedule) -> ActiveFault:
     def revert() -> None:
         if not faults.may_lose() or not faults.is_known(name):
             return
-        simulation.kill(name)
-        simulation.disks[name] = snapshot
+        simulation.revert_disk(name, snapshot)
         if faults.random.random() < 0.5:
             set_clock(faults, name, began_ms - simulation.time_ms)
         if snapshot.kept.cluster:  # Otherwise the copy predates the node's join, and has nothing stale to serve.
