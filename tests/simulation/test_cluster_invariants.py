@@ -1,5 +1,6 @@
 """Each cluster-wide invariant detects a deliberate violation."""
 
+import pytest
 from msgspec.structs import replace
 from support.records import merged, record, sibling
 from support.scenarios import BUCKET, NAMES, cluster, delete, put
@@ -10,7 +11,7 @@ from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.replica import NO_BIRTH
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, DescribeNode
+from zdynamo.protocol.client import ChangeMember, ClientAnswer, DescribeNode
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.cluster_invariants import DotRegistry
@@ -36,6 +37,26 @@ def test_an_unexpected_exit_is_detected_after_a_restart_unless_the_disk_failed()
         simulation.start(name)
 
     assert found(cluster_invariants.no_crash, simulation) == ["no-crash"]
+
+
+@pytest.mark.parametrize(("is_leaving", "violations"), [(True, []), (False, ["no-crash"])])
+def test_a_reverted_node_may_stop_as_removed_only_if_it_was_leaving(is_leaving, violations):
+    simulation = cluster(names=("a", "b", "c", "d"))
+    copy = simulation.disks["d"].copy()
+    member = copy.kept.node
+    if is_leaving:
+        simulation.request("d", ChangeMember(bytes(16), "", member, "leave"), lambda _: None)
+        simulation.run_until(lambda: simulation.nodes["d"].view.me.status == "leaving")
+    simulation.revert_disk("d", copy)
+    simulation.run_until(lambda: simulation.all_see("d", state="down"))
+    simulation.request("a", ChangeMember(bytes(16), "", member, "remove", force=True), lambda _: None)
+    simulation.run_until(lambda: all(member in view.removed for view in simulation.views))
+
+    node = simulation.start("d", "a")
+    simulation.run_until(lambda: node.failed)
+
+    assert "was removed from the cluster" in node.failed
+    assert found(cluster_invariants.no_crash, simulation) == violations
 
 
 def found(audit: cluster_invariants.Audit, simulation: Simulation) -> list[str]:
