@@ -32,3 +32,18 @@ def test_a_leaving_node_keeps_its_disk_although_a_second_cluster_does_not_list_i
     faults.up(leaving)
 
     assert leaving in simulation.nodes
+
+
+def test_a_machine_that_has_left_and_joined_again_keeps_its_new_disk():
+    simulation = simulate(nodes=4, partitions=2).simulation
+    faults = FaultSchedule(simulation, Random(0), KINDS, losses=1)
+    names = sorted(simulation.nodes)
+    name = KINDS["leave"](faults).what
+    simulation.run_until(lambda: name not in simulation.disks)
+    simulation.start(name, *simulation.nodes)
+    simulation.run_until(lambda: simulation.all_see(names))
+    faults.kill(name)
+
+    faults.up(name)
+
+    assert name in simulation.nodes

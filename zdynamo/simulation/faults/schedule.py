@@ -139,11 +139,14 @@ class FaultSchedule:
             self.up(name)
 
     def _has_left(self, name: str) -> bool:
-        """Return True if all running nodes know of the removal. A node that omits the member may never have met it."""
+        """Return True if all running nodes know of the removal, and the machine has not joined again with a new ID.
+
+        A node that omits the member may never have met it.
+        """
         disks = self.simulation.disks.values()
         ids = {record.id for disk in disks for record in disk.kept.records if record.name == name}
         views = self.simulation.views
-        return bool(views) and all(ids.intersection(view.removed) for view in views)
+        return bool(views and ids) and all(ids.issubset(view.removed) for view in views)
 
     def kill(self, name: str, *, losing: bool = False) -> None:
         """Kill a node, and keep it down until `up`. Pass `losing` if the fault destroys its data."""
