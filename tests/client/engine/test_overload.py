@@ -74,6 +74,18 @@ def test_a_client_with_a_backlog_waits_for_nodes_that_pause_in_turn():
     assert cluster.retries <= 0.02 * cluster.first_attempts
 
 
+def test_a_long_turn_of_one_busy_node_does_not_move_its_calls_to_the_others():
+    cluster = BusyNodes(400)
+    cluster.silent_ms = cluster.every_ms = 1_900
+    puts = burst(cluster, 900)
+
+    cluster.run(cluster.every_ms - cluster.now_ms - 1)
+    cluster.silent_ms = 0
+
+    assert cluster.successes(puts) == len(puts)
+    assert cluster.retries <= 0.05 * cluster.first_attempts
+
+
 def test_a_client_with_a_backlog_leaves_a_node_that_stays_silent():
     cluster = BusyNodes(500)
     cluster.silent_ms = cluster.every_ms = 60_000

@@ -8,9 +8,10 @@ Extra attempts, and the confirmations that follow them, would multiply an overlo
 
 1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
    After its timeout, a faulty owner of its key is enough, because that can make an idle node slow.
-2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up.
+2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up and is
+   fast. Any node keeps up with a call that has waited long enough, but a slow one cannot take a whole window of them.
 3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
-4. A node that is silent for that long loses its calls to a healthier one at any load.
+4. A node that is silent for `SILENT_SHARE` of the deadline loses its calls to a healthier one at any load.
 5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
@@ -35,6 +36,7 @@ RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
+SILENT_SHARE = 0.4  # Well above `QUEUEING_SHARE`, because an overloaded node can serve its whole queue in one turn.
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
 MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
@@ -201,7 +203,9 @@ class Failover:
             patience_ms = QUEUEING_SHARE * call.deadline_ms
             if self._backlog and not call.skips_queue and now_ms - sent_at_ms <= patience_ms:
                 return False
-            if keeps_up or now_ms - max(sent_at_ms, link.received_at_ms) > patience_ms:
+            is_fast = max(other.latency_ms, latest.latency_ms) <= self._health.silence_ms
+            silent_ms = now_ms - max(sent_at_ms, link.received_at_ms)
+            if (keeps_up and is_fast) or silent_ms >= SILENT_SHARE * call.deadline_ms:
                 return True
         has_capacity = keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN
         has_timed_out = now_ms - sent_at_ms >= call.timeout_ms
