@@ -9,7 +9,7 @@ Extra attempts, and the confirmations that follow them, would multiply an overlo
 1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
    After its timeout, a faulty owner of its key is enough, because that can make an idle node slow.
 2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up and is
-   fast. Any node keeps up with a call that has waited long enough, but a slow one cannot take a whole window of them.
+   *fast*. A node that only just keeps up cannot take a whole window of calls.
 3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
 4. A node that is silent for `SILENT_SHARE` of the deadline loses its calls to a healthier one at any load.
 5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node.
@@ -36,6 +36,7 @@ RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
+FAST_SHARE = 0.25  # A node is fast if it serves calls in this part of the time that one has waited elsewhere.
 SILENT_SHARE = 0.4  # Well above `QUEUEING_SHARE`, because an overloaded node can serve its whole queue in one turn.
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
@@ -152,7 +153,9 @@ class Failover:
             if should_move and self._can_leave(call, link, other, now_ms):
                 call.stall_at(link)
                 return other
-        return (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
+        next_at_ms = (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
+        leave_at_ms = quiet_since_ms + _silent_ms_max(call)
+        return leave_at_ms if now_ms < leave_at_ms < next_at_ms else next_at_ms
 
     def on_missed_quorum(self, call: Call[Any], now_ms: int) -> Link | int | None:
         """Choose a node that has not had the call yet, or return None if the call has failed.
@@ -203,9 +206,10 @@ class Failover:
             patience_ms = QUEUEING_SHARE * call.deadline_ms
             if self._backlog and not call.skips_queue and now_ms - sent_at_ms <= patience_ms:
                 return False
-            is_fast = max(other.latency_ms, latest.latency_ms) <= self._health.silence_ms
+            fast_ms = max(self._health.silence_ms, FAST_SHARE * (now_ms - sent_at_ms))
+            is_fast = max(other.latency_ms, latest.latency_ms) <= fast_ms
             silent_ms = now_ms - max(sent_at_ms, link.received_at_ms)
-            if (keeps_up and is_fast) or silent_ms >= SILENT_SHARE * call.deadline_ms:
+            if (keeps_up and is_fast) or silent_ms >= _silent_ms_max(call):
                 return True
         has_capacity = keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN
         has_timed_out = now_ms - sent_at_ms >= call.timeout_ms
@@ -225,6 +229,11 @@ def _timeout_ms(deadline_ms: int, silence_ms: int) -> int:
     """Return how long a node may ignore a call. `silence_ms` is the shortest silence that is abnormal."""
     timeout_ms = min(deadline_ms, NODE_DEADLINE_MS_MAX) // TIMEOUTS_PER_DEADLINE
     return timeout_ms if timeout_ms >= silence_ms else max(SILENCE_MS_MIN, min(silence_ms, deadline_ms * 3 // 4))
+
+
+def _silent_ms_max(call: Call[Any]) -> int:
+    """Return the silence after which a node loses a call at any load."""
+    return int(SILENT_SHARE * call.deadline_ms)
 
 
 def _is_pending(link: Link, now_ms: int) -> bool:
