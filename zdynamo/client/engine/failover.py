@@ -8,8 +8,8 @@ Extra attempts, and the confirmations that follow them, would multiply an overlo
 
 1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
    After its timeout, a faulty owner of its key is enough, because that can make an idle node slow.
-2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up and is
-   *fast*. A node that only just keeps up cannot take a whole window of calls.
+2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up and
+   is *fast*. A node that only just keeps up cannot take a whole window of calls.
 3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
 4. A node that is silent for `SILENT_SHARE` of the deadline loses its calls to a healthier one at any load.
 5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node.
