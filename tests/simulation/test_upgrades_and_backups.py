@@ -50,3 +50,11 @@ def violated_by_a_misdated_backup(kind, seconds, seed):
     done.begin_from_backup()
 
     return {violation.promise for violation in done.violations}
+
+
+@pytest.mark.slow
+def test_a_backup_may_lack_a_write_whose_hint_was_lost_and_whose_owner_it_omits():
+    result = run(RunPlan(seed=141, kind="eventual"))
+
+    assert result.violations == []
+    assert result.coverage["sloppy writes only on omitted nodes"] > 0

@@ -81,8 +81,14 @@ class SimulatedBackup:
             yield Violation("progress", "no backup has succeeded")
 
     @property
+    def omitted_nodes(self) -> set[str]:
+        """The names of the members that were unavailable, and therefore have no checkpoint in the backup."""
+        members = self._cluster.members if self._cluster else ()
+        return {member.name for member in members} - self._stores.keys()
+
+    @property
     def omits_nodes(self) -> bool:
-        """True if a member was unavailable, and therefore has no checkpoint in the backup."""
+        """True if a member has no checkpoint, even if another member has the same name."""
         return self._cluster is not None and len(self._stores) < len(self._cluster.members)
 
     def restore(self) -> None:
