@@ -6,17 +6,18 @@ because it reads the replicas and is not batched.
 
 from heapq import heappush
 
-from client.engine.test_core import A, B, C
+from client.engine.test_core import A, B, C, member
 from client.engine.test_health import NODE
 from msgspec.structs import replace
 
 from support.capacity import Cluster
 from zdynamo.client.engine.events import Answered
-from zdynamo.protocol.client import DescribeNode, KeysListed, ListKeys, Put
+from zdynamo.protocol.client import DescribeNode, KeysListed, ListKeys, Put, Topology
 
 
 class BusyNodes(Cluster):
-    def __init__(self, per_s, *, silent_ms=0, every_ms=1_000, **options):
+    def __init__(self, per_s, *, silent_ms=0, every_ms=1_000, ping_ms_max=0, **options):
+        self.ping_ms_max = ping_ms_max  # The longest wait of a ping in the queue, which is short if turns are short.
         self.silent_ms = silent_ms
         self.every_ms = every_ms
         self.first_attempts = 0
@@ -32,10 +33,11 @@ class BusyNodes(Cluster):
             super().step(core, event)
 
     def _serve(self, core, address, message):
+        self.busy_until_ms = max(self.busy_until_ms, self.now_ms)
         if isinstance(message, DescribeNode):  # Connections take turns, and a ping needs no replica.
             pong = replace(NODE, request=message.request)
-            return self._deliver(core, Answered(address, pong), at_ms=self.now_ms + self.distance_ms)
-        self.busy_until_ms = max(self.busy_until_ms, self.now_ms)
+            served_at_ms = min(self.busy_until_ms, self.now_ms + self.ping_ms_max)
+            return self._deliver(core, Answered(address, pong), at_ms=served_at_ms + self.distance_ms)
         if isinstance(message, ListKeys):
             page = KeysListed(message.request, (), b"", False)
             return self._deliver(core, Answered(address, page), at_ms=self.busy_until_ms + self.distance_ms)
@@ -48,3 +50,21 @@ class BusyNodes(Cluster):
 
     def _deliver(self, core, event, at_ms):
         heappush(self._responses, (at_ms, next(self._numbers), core, event))
+
+
+class FaultyOwner(BusyNodes):
+    """The other nodes report the node C in `state`. If that is "down", C stays connected but never responds."""
+
+    def __init__(self, per_s, *, state, **options):
+        self.state = state
+        super().__init__(per_s, **options)
+
+    def step(self, core, event):
+        if isinstance(event, Answered) and isinstance(event.answer, Topology):
+            members = (member(A, "alive"), member(B, "alive"), member(C, self.state))
+            event = Answered(event.address, replace(event.answer, members=members))
+        super().step(core, event)
+
+    def _serve(self, core, address, message):
+        if address != C or self.state != "down":
+            super()._serve(core, address, message)

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from client.engine.test_core import PUT, call
 from msgspec.structs import replace
-from support.busy_nodes import BusyNodes
+from support.busy_nodes import BusyNodes, FaultyOwner
 
 from zdynamo.client.engine.flow.control import RESERVED_PLACES
 from zdynamo.client.engine.flow.window import WINDOW
@@ -20,6 +20,13 @@ def offer_at_random(cluster, per_s, for_ms):
             puts.append(cluster.put(client=random.randrange(len(cluster.cores))))
         cluster.run(1)
     return puts
+
+
+def assert_load_is_not_multiplied(cluster, per_s):
+    puts = offer_at_random(cluster, per_s, for_ms=12_000)
+
+    assert cluster.successes(puts) >= 0.9 * min(len(puts), 12 * cluster.per_s)
+    assert cluster.retries <= 0.15 * cluster.first_attempts
 
 
 def call_in_turn(cluster, count):
@@ -39,10 +46,24 @@ def burst(cluster, count):
 def test_retries_do_not_multiply_the_load_of_busy_nodes(clients, per_s, silent_ms, every_ms):
     cluster = BusyNodes(250, clients=clients, silent_ms=silent_ms, every_ms=every_ms)
 
-    puts = offer_at_random(cluster, per_s, for_ms=12_000)
+    assert_load_is_not_multiplied(cluster, per_s)
 
-    assert cluster.successes(puts) >= 0.9 * min(len(puts), 12 * 250)
-    assert cluster.retries <= 0.15 * cluster.first_attempts
+
+@slow
+@pytest.mark.parametrize("ping_ms_max", [300, 5_000])
+@pytest.mark.parametrize(("per_s", "silent_ms"), [(175, 600), (275, 0)])
+def test_retries_do_not_multiply_an_overload_that_also_delays_probes(per_s, silent_ms, ping_ms_max):
+    cluster = BusyNodes(250, clients=40, silent_ms=silent_ms, ping_ms_max=ping_ms_max)
+
+    assert_load_is_not_multiplied(cluster, per_s)
+
+
+@slow
+@pytest.mark.parametrize(("state", "ping_ms_max"), [("down", 0), ("down", 300), ("unreachable", 0)])
+def test_retries_do_not_multiply_an_overload_beside_a_faulty_owner(state, ping_ms_max):
+    cluster = FaultyOwner(250, state=state, clients=40, ping_ms_max=ping_ms_max)
+
+    assert_load_is_not_multiplied(cluster, per_s=275)
 
 
 def test_clients_below_their_windows_do_not_multiply_a_brief_overload():

@@ -7,7 +7,7 @@
 Extra attempts, and the confirmations that follow them, would multiply an overload. These rules limit them:
 
 1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
-   After its timeout, a faulty owner of its key is enough, because that can make an idle node slow.
+   After its timeout, it may leave a faulty node without that sign, because the fault can make idle nodes slow.
 2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up and
    is *fast*. A node that only just keeps up cannot take a whole window of calls.
 3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
@@ -213,8 +213,8 @@ class Failover:
                 return True
         has_capacity = keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN
         has_timed_out = now_ms - sent_at_ms >= call.timeout_ms
-        meets_fault = has_timed_out and any(owner.is_faulty for owner in self._routes.owners(call.request))
-        return (has_capacity or meets_fault) and self._budget.spend(self.calls, now_ms)
+        leaves_fault = has_timed_out and self._health.is_faulty(link)
+        return (has_capacity or leaves_fault) and self._budget.spend(self.calls, now_ms)
 
 
 def take_backoff_ms(call: Call[Any]) -> int:

@@ -6,6 +6,7 @@ size is the throughput times the acceptable latency. The rules are:
 
 1. The *standard* window fits the round trip, which is the latency of the fastest round.
 2. Only probes can show that the round trip has grown, because a slow call may have met a pause or an overload.
+   An overload that also delays the probes is taken for distance, until rule 4 applies.
 3. The window grows until its latency is twice that of a standard window, judged by the faster of two rounds.
 4. It shrinks if calls queue for a quarter of their time to spare, so that many clients meet their deadlines.
 5. A call that takes much longer than the others is waiting for a fault, and gives up its place.
