@@ -58,3 +58,16 @@ def test_a_backup_may_lack_a_write_whose_hint_was_lost_and_whose_owner_it_omits(
 
     assert result.violations == []
     assert result.coverage["sloppy writes only on omitted nodes"] > 0
+
+
+@pytest.mark.slow
+def test_a_backup_that_omits_a_node_may_lack_no_write_unless_a_fault_destroyed_data():
+    done = RUNS["eventual"](RunPlan(seed=141, kind="eventual"), None)
+    assert done.form() and done.exercise()
+    assert done.backup.omitted_nodes
+
+    for loss in done.faults.data_losses_since(begin_ms=0):
+        done.faults.log.remove(loss)
+    done.begin_from_backup()
+
+    assert "no-lost-write" in {violation.promise for violation in done.violations}
