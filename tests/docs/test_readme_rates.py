@@ -39,8 +39,9 @@ def test_the_web_figures_in_the_readme_equal_those_of_the_benchmark_of_web_appli
     web = (ROOT / "docs" / "reference" / "benchmarks.md").read_text().split("\n### Web applications\n")[1]
 
     django = [row for row in first_table(web) if row[0].startswith("Django")]
-    measured = [counts for _site, _runs, *counts, _p50, _p99, _p99_9, _max in django]
-    zdynamo, redis = (p50.split()[0] for *_, p50, _p99, _p99_9, _max in django)
+    measured = [
+        [*counts, f"{p50.split()[0]} ms", f"{p99_9.split()[0]} ms"]
+        for _site, _runs, *counts, p50, _p99, p99_9, _max in django
+    ]
 
-    assert [counts for _store, *counts in first_table(section)] == measured
-    assert f"{redis} ms, against {zdynamo} ms" in section
+    assert [figures for _store, *figures in first_table(section)] == measured

@@ -237,3 +237,11 @@ def test_the_page_omits_the_gets_of_an_earlier_release(tmp_path):
     page = report.write_page({"gets": report.Section("", 1, 1.0, figures)}, tmp_path)
 
     assert "| Hot key | 900 | 0 |" in page.read_text()
+
+
+def test_the_page_shows_the_remark_of_a_saved_run(tmp_path):
+    section = report.Section("", 1, 1.0, {"Hot key": {"Gets per second": 900.0}}, remark="The machine was busy.")
+
+    page = report.write_page({"gets": section}, tmp_path)
+
+    assert "\n\nThe machine was busy.\n\n" in page.read_text()

@@ -58,8 +58,8 @@ zdynamo uses `AsyncClient` with the default settings. Ordinary buckets are event
 are linearizable."""
 AVAILABILITY_ETCD = """etcd has its default settings, including an election timeout of 1 s. Its client uses all
 endpoints in turn, and avoids one that fails or takes {retry_ms} ms until a background read succeeds. It then repeats
-the request on a healthy endpoint, and accepts the first response. This retry timeout sets etcd's p99.9 when a follower
-is paused, slow or isolated."""
+the request on a healthy endpoint, and accepts the first response. This retry timeout is the lower bound of etcd's p99.9
+when a follower is paused, slow or isolated."""
 WEB = """In `tools/bench.py web-sessions`, users log in, fill a cart and log out, at {rate} pages per second. Each of
 three servers in turn is stopped and restarted, killed, isolated from the other servers and frozen, for {seconds:g} s
 each. Counts are sums over the runs. Latencies are in milliseconds and count from the scheduled time."""
@@ -118,8 +118,7 @@ VOLUME_NOTE = """The table omits etcd's gets. They are several times slower here
 be an artefact of this benchmark, and would favour zdynamo."""
 TEN_MILLION = "The last column of the previous table is a separate measurement."
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
-[Redis failover](../guide/redis-failover.md), which had no retries for redis-py in 0.7.
-Each sets new keys, with {interval_ms} ms between commands, while the
+[Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
 server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.
 Lost writes are the acknowledged keys that the surviving servers lack, over all clients and rounds."""
 SENTINEL_METHOD = """Each of three servers has its own network namespace, and runs a node with its gateway, or Redis
@@ -182,6 +181,7 @@ class Section(Struct, omit_defaults=True):
     redis_import: ImportResult | None = None
     earlier: list["Section"] = []  # Earlier runs that are pooled with this one, oldest first.
     source: str = ""  # The hash of the measured zdynamo/. If empty, it was not recorded.
+    remark: str = ""  # Added to a saved run to describe its conditions. It is shown for as long as the run is.
 
     def can_pool_with(self, other: "Section") -> bool:
         """Return True if both runs measured the same known source on the same machine, in any month."""
@@ -230,6 +230,7 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
         blocks += [f"## {chapter}"] if measured else []
         for name, section in measured.items():
             blocks += rendered[name]
+            blocks += [run.remark for run in section.runs if run.remark]
             blocks.append(_describe_measurement(name, section, usual))
             blocks += NOTES.get(name, ())
     page = folder / "benchmarks.md"
@@ -310,8 +311,6 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
 def _web(comparison: web_sessions.Comparison) -> Iterator[str]:
     yield from ("### Web applications", WEB.format(rate=comparison.rate, seconds=comparison.seconds))
     yield from (format_table(header, rows) for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()))
-    if comparison.remark:
-        yield comparison.remark
     yield WEB_METHOD.format_map(comparison.versions)
     yield WEB_REDIS.format(down_after_ms=web_sessions.DOWN_AFTER_MS, **comparison.versions)
     yield from (f"Error in {problem}." for problem in comparison.problems)

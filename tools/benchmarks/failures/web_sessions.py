@@ -56,7 +56,6 @@ class Comparison(CheckedResult):
     versions: dict[str, str]
     rate: int
     seconds: float
-    remark: str = ""  # Added to a saved result to describe its machine. A new measurement discards it.
 
     def tabulate(self) -> Iterator[list[str]]:
         """Yield a header and one row per site."""
