@@ -85,8 +85,9 @@ TABLES = {
     "expiry": Table(
         title="Expiry",
         description="""`tools/bench.py expiry` puts keys with a short TTL as fast as three nodes accept them. The
-        backlog is the number of keys on the fullest node, as a mean over a twentieth of the run. A linearizable bucket
-        accepts a higher rate in the first minute, before its tombstones can be reaped.""",
+        backlog is the number of keys on the fullest node, as a mean over a twentieth of the run. The rate counts the
+        successful puts of the last twentieth. A linearizable bucket accepts a higher rate in the first minute, before
+        its tombstones can be reaped, and its rate then fluctuates by a factor of two or more.""",
         corner="Bucket",
         measure=expiry_backlog,
         rounds=1,
