@@ -1,7 +1,9 @@
 """Makes the ZeroMQ operations of one thread fail."""
 
+import itertools
 import math
 import threading
+from collections.abc import Iterator
 
 import pytest
 import zmq
@@ -36,6 +38,18 @@ class SocketFaults:
 
     def stop(self) -> None:
         self._times = 0
+
+    def sweep(self) -> Iterator[tuple[str, int]]:
+        """Yield each point with a rising `skip`, until the caller's attempt no longer reaches it.
+
+        Points are counted separately, because the number of reads and polls before a send varies between attempts.
+        """
+        for name, side in itertools.product(itertools.chain(*OPERATIONS.values()), ("before", "after")):
+            for skip in itertools.count():
+                earlier = len(self.raised)
+                yield f"{side} {name}", skip
+                if len(self.raised) == earlier:
+                    break
 
     def _wrap(self, name, operation):
         def run(*arguments, **options):

@@ -2,11 +2,11 @@
 
 import asyncio
 import inspect
-import itertools
 import subprocess
 import sys
 import threading
 import time
+from functools import partial
 
 import pytest
 from support.deadlines import SETUP_MS
@@ -185,11 +185,11 @@ def test_an_error_in_a_simulated_client_fails_the_run():
 def test_an_error_at_each_socket_operation_of_a_call(kind, faults, node, method, is_connected):
     unapplied = set()
 
-    async def body(client):
-        key = b"%d" % skip
+    async def body(point, skip, client):
+        key = f"{point} {skip}".encode()
         if is_connected:
             await result_of(client.members())
-        faults.start(skip=skip, times=1)
+        faults.start(point, skip=skip, times=1)
         error = await (error_of(client.put, key, 1) if method == "put" else error_of(client.get, key))
         faults.stop()
         if error and not error.may_be_applied:
@@ -198,10 +198,8 @@ def test_an_error_at_each_socket_operation_of_a_call(kind, faults, node, method,
         await wait_for_recovery(client)
         await result_of(client.put("later", skip))
 
-    for skip in itertools.count():
-        run(body, kind(node.address))
-        if len(faults.raised) == skip:
-            break
+    for point, skip in faults.sweep():
+        run(partial(body, point, skip), kind(node.address))
 
     assert {"send", "zmq_poll"} <= {point.split()[1] for point in faults.raised}
     assert unapplied.isdisjoint(node.cluster.values)
@@ -212,14 +210,12 @@ def test_a_lease_survives_an_error_at_each_socket_operation_of_a_renewal(kind, f
     async def body(client):
         lock = client.lock("job", bucket="locks", ttl_ms=SETUP_MS)
         await result_of(lock.acquire())
-        for skip in itertools.count():
-            faults.start(skip=skip, times=1)
+        for point, skip in faults.sweep():
+            faults.start(point, skip=skip, times=1)
             await error_of(lock.renew)
             faults.stop()
             await wait_for_recovery(client)
             await result_of(lock.renew())
-            if len(faults.raised) == skip:
-                break
         assert lock.held
         await result_of(lock.release())
 
@@ -236,14 +232,12 @@ def test_a_watch_continues_after_an_error_at_each_socket_operation_of_a_poll(kin
     async def body(client):
         watch = client.watch(kind.__name__, bucket="locks")
         assert (await result_of(watch.next(SETUP_MS))).type == "synced"
-        for skip in itertools.count():
-            await result_of(client.put(kind.__name__, skip, bucket="locks"))
-            faults.start(skip=skip, times=1)
-            assert (await result_of(watch.next(SETUP_MS))).value == skip
+        for point, skip in faults.sweep():
+            await result_of(client.put(kind.__name__, [point, skip], bucket="locks"))
+            faults.start(point, skip=skip, times=1)
+            assert (await result_of(watch.next(SETUP_MS))).value == [point, skip]
             faults.stop()
             await wait_for_recovery(client)
-            if len(faults.raised) == skip:
-                break
 
     run(body, kind(cluster.addresses, context=cluster.context))
 
