@@ -1,5 +1,7 @@
 """The table "What users see" of docs/guide/applications.md, in each framework."""
 
+import asyncio
+import json
 import pickle
 import time
 from datetime import timedelta
@@ -11,6 +13,7 @@ from django.test import override_settings
 from support.websites import BUCKETS, LIFETIME_S, DjangoSite, FlaskSite, StarletteSite
 
 from zdynamo.errors import ConfigError, RequestError
+from zdynamo.web import starlette
 from zdynamo.web.django import Cache, SessionStore
 
 pytestmark = pytest.mark.slow
@@ -199,6 +202,12 @@ def test_flask_keeps_the_cookie_of_a_concurrent_login(cluster):
     assert site.page(cookie, lambda _: site.page(cookie, site.regenerate_id)) == (200, None, [])
 
 
+def test_flask_leaves_the_cookie_if_it_regenerates_an_empty_session(cluster):
+    site = FlaskSite(cluster)
+
+    assert site.page(None, site.regenerate_id) == (200, None, [])
+
+
 def test_flask_follows_its_settings_and_reads_either_format(cluster, db):
     site = FlaskSite(cluster)
     site.config = {"SESSION_SERIALIZATION_FORMAT": "json", "SESSION_PERMANENT": False, "SESSION_ID_LENGTH": 48}
@@ -231,6 +240,34 @@ def test_starlette_expires_a_session_that_is_not_rolling(cluster, db, lifetime_s
     site.write(cookie, user=8)
 
     assert stored(db).expires_ms / 1000 - time.time() == pytest.approx(ttl_s, rel=0.1)
+
+
+def test_starlette_accepts_gc_ttl_as_text(cluster, db):
+    StarletteSite(cluster, lifetime_s=0, gc_ttl="9000").write(user=7)
+
+    assert stored(db).expires_ms / 1000 - time.time() == pytest.approx(9_000, rel=0.1)
+    with pytest.raises(ConfigError, match="'gc_ttl' is 'soon'"):
+        starlette.SessionStore(gc_ttl="soon")
+
+
+def test_starlette_keeps_the_last_of_several_writes_even_if_its_table_of_baselines_is_full(cluster, monkeypatch):
+    def read():
+        return json.loads(asyncio.run(store.read("id", LIFETIME_S)))
+
+    def write(session):
+        asyncio.run(store.write("id", json.dumps(session).encode(), LIFETIME_S, ttl=LIFETIME_S))
+
+    monkeypatch.setattr(starlette, "BASELINES_MAX", 2)
+    store = starlette.SessionStore(client=cluster.async_client())
+    write({"state": "new"})
+    write({"state": "idle"})
+
+    for _ in range(4):
+        loaded = read()
+        write(loaded | {"state": "busy"})
+        write(loaded)
+        assert read()["state"] == "idle"
+    assert len(store._baselines) == 2
 
 
 def test_django_ends_a_session_whose_expiry_has_passed(cluster):

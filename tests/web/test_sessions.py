@@ -73,6 +73,14 @@ def test_an_unchanged_session_keeps_the_data_and_expiry_of_a_concurrent_save(
     assert db._run(sessions.load("id")) is None
 
 
+@pytest.mark.parametrize("ttl_s", [0.2, 0, -1])
+def test_an_unchanged_save_applies_a_shorter_or_ended_lifetime(db, sessions, baseline, zdynamo_simulation, ttl_s):
+    assert db._run(sessions.save(baseline, {"page": 0}, ttl_s))
+
+    zdynamo_simulation.run(300)
+    assert db._run(sessions.load("id")) is None
+
+
 def test_a_new_session_never_replaces_another(db, sessions, baseline):
     assert db._run(sessions.save(Baseline("id"), {"page": 1}, ttl_s=60)) is None
     assert db._run(sessions.load("id"))[0] == {"page": 0}

@@ -56,7 +56,7 @@ class SessionInterface(ServerSideSessionInterface):
         """Replace the ID. Flask-Session skips an empty session, so a login after `clear` would keep its ID."""
         self._delete_session(self._get_store_id(session.sid))
         session.sid = self._generate_sid(self.sid_length)
-        session.modified = True
+        session.modified |= bool(session)  # An empty, modified session would delete the cookie of another tab.
 
     def save_session(self, app: Flask, session: Session | None, response: Response) -> None:
         """Save the session, unless its load or save has failed. Flask also calls this for the resulting error page."""
@@ -65,6 +65,8 @@ class SessionInterface(ServerSideSessionInterface):
         try:
             if session and session.sid == session.cleared_sid:  # A logout with a flashed message must still delete.
                 self.regenerate(session)
+            elif not session and session.baseline.version:  # This save deletes it, but the page can save again.
+                session.cleared_sid = session.sid
             super().save_session(app, session, response)
         except ZdynamoError:
             session.has_failed = True

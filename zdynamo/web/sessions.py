@@ -1,8 +1,8 @@
 """Loading, saving and deleting sessions, as steps that the stores of all frameworks run on either client.
 
 - A failed request raises an error. It never counts as an absent session, whose cookie the framework would discard.
-- Every save is conditional on a version of the session, so it cannot recreate a deleted session.
-- A save of unchanged data only extends the expiry, so it cannot overwrite a concurrent save.
+- Every save of a loaded session is conditional on a version, so it cannot recreate a deleted session.
+- A save of unchanged data only renews the expiry, so it cannot overwrite a concurrent save.
 - A key contains only the hash of the session ID. Any cookie is therefore a valid key, and no key reveals a cookie.
 """
 
@@ -74,7 +74,7 @@ class Sessions(Generic[C]):
         value = self._encode(data)
         digest = sha256(value).hexdigest()
         if digest == baseline.digest:
-            _, version = yield from self._write_if(session_id, baseline.version, operation="touch", ttl_s=ttl_s)
+            _, version = yield from self._write_if(session_id, baseline.version, operation="expire", ttl_s=ttl_s)
             return baseline if version else None
         put = {"operation": "put", "value": value, "ttl_s": ttl_s}
         is_stored, version = yield from self._write_if(session_id, baseline.version, **put)

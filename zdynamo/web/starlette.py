@@ -2,16 +2,22 @@
 
 starsessions writes the session after every page, and tells a store neither whether it is new nor whether it changed.
 `read` therefore adds the baseline to the session's metadata, which the page passes on to `write`. It is never stored.
+`write` cannot update that metadata, so the store remembers the new baseline in case the same page saves again.
 """
 
+from collections import OrderedDict
 from typing import Any
 
 import starsessions
 
 from zdynamo.client.aio import AsyncClient
+from zdynamo.errors import ConfigError
+from zdynamo.protocol.client import ANY_VERSION
 from zdynamo.web.sessions import Baseline, Sessions, hash_id
 
 __all__ = ["SessionStore"]
+
+BASELINES_MAX = 10_000  # Beyond this, the page with the oldest change falls back to the baseline of its load.
 
 
 class SessionStore(starsessions.SessionStore):
@@ -26,10 +32,13 @@ class SessionStore(starsessions.SessionStore):
     """
 
     def __init__(
-        self, *, serializer: starsessions.Serializer | None = None, gc_ttl: int = 30 * 86_400, **options: Any
+        self, *, serializer: starsessions.Serializer | None = None, gc_ttl: int | str = 30 * 86_400, **options: Any
     ) -> None:
         self._serializer = serializer or starsessions.JsonSerializer()
-        self._gc_ttl = gc_ttl
+        if isinstance(gc_ttl, str) and not gc_ttl.strip().isdecimal():
+            raise ConfigError(f"the option 'gc_ttl' is {gc_ttl!r}: pass a whole number of seconds")
+        self._gc_ttl = int(gc_ttl) if isinstance(gc_ttl, str) else gc_ttl
+        self._baselines: OrderedDict[tuple[str, str], Baseline] = OrderedDict()  # By page ID and session ID.
         self._sessions = Sessions(
             AsyncClient,
             options,
@@ -41,19 +50,32 @@ class SessionStore(starsessions.SessionStore):
     async def read(self, session_id: str, lifetime: int) -> bytes:
         loaded = await self._sessions.client._run(self._sessions.load(session_id))
         data, baseline = loaded or ({}, Baseline(session_id))
-        data.setdefault("__metadata__", {})["zdynamo"] = {hash_id(session_id): [baseline.version, baseline.digest]}
+        data.setdefault("__metadata__", {})["zdynamo"] = {
+            "page": starsessions.generate_session_id(),
+            hash_id(session_id): [baseline.version, baseline.digest],
+        }
         return self._serializer.serialize(data)
 
     async def write(self, session_id: str, data: bytes, lifetime: int, ttl: int) -> str:
         session = self._serializer.deserialize(data)
-        metadata = session.setdefault("__metadata__", {})
+        metadata = session["__metadata__"] = session.pop("__metadata__", {})  # Last, as an unchanged page passes it.
         metadata.pop("last_access", None)  # Every load replaces it, so it would only make every page a change.
-        loaded = metadata.pop("zdynamo", {}).get(hash_id(session_id), [])  # Empty if this page generated the ID.
-        baseline = Baseline(session_id, *loaded)
-        if loaded and not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
+        loaded = metadata.pop("zdynamo", {})
+        state = loaded.get(hash_id(session_id), [ANY_VERSION])  # The default applies if this ID was not read.
+        baseline = self._baselines.get((loaded.get("page"), session_id), Baseline(session_id, *state))
+        if not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
             baseline = Baseline(starsessions.generate_session_id())
-        await self._sessions.client._run(self._sessions.save(baseline, session, ttl if lifetime else self._gc_ttl))
+        ttl_s = ttl if lifetime else self._gc_ttl
+        saved = await self._sessions.client._run(self._sessions.save(baseline, session, ttl_s))
+        if "page" in loaded and saved and saved != baseline:
+            self._remember(loaded["page"], saved)
         return baseline.session_id
 
     async def remove(self, session_id: str) -> None:
         await self._sessions.client._run(self._sessions.delete(session_id))
+
+    def _remember(self, page_id: str, baseline: Baseline) -> None:
+        self._baselines[page_id, baseline.session_id] = baseline
+        self._baselines.move_to_end((page_id, baseline.session_id))
+        if len(self._baselines) > BASELINES_MAX:
+            self._baselines.popitem(last=False)
