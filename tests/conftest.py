@@ -20,7 +20,7 @@ from zdynamo.system.machine import BOOT_TIME, DARWIN_BIRTH, LINUX_BIRTH
 
 QUICK = "not slow"
 SLOW_FOLDERS = [Path(__file__).parent / name for name in ("dashboard", "processes", "tools")]
-SLOW_MODULE = re.compile(r"^pytestmark = \[?pytest\.mark\.slow\b", re.MULTILINE)
+SLOW_MODULE = re.compile(r"^pytestmark = \[?pytest\.mark\.(slow|release)\b", re.MULTILINE)
 SLOW_PACKAGES = {
     "django", "flask", "httpx", "matplotlib", "opentelemetry.exporter", "playwright", "psutil", "pydantic", "redis",
     "schemathesis",
@@ -86,7 +86,8 @@ def pytest_collection_finish() -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
-    if parameters.get("seed", 0) >= FIRST_SEEDS or any(map(item.path.is_relative_to, SLOW_FOLDERS)):
+    is_later_seed = parameters.get("seed", 0) >= FIRST_SEEDS
+    if is_later_seed or item.get_closest_marker("release") or any(map(item.path.is_relative_to, SLOW_FOLDERS)):
         item.add_marker("slow")
 
 
