@@ -64,7 +64,7 @@ from zdynamo.protocol.client import (
     WrongType,
 )
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.linearizable import FORMAT, version_in
+from zdynamo.protocol.linearizable import FORMAT, TIME_MS_MAX, version_in
 from zdynamo.protocol.request_types import DATA_REQUESTS, SUCCESS_RESPONSES, WRITE_REQUESTS
 
 CONNECT_WAIT_MS = 1_000  # How long a call waits for the first connection while every bootstrap node is unreachable.
@@ -300,6 +300,8 @@ class Attempts:
     def _attempt(self, call: Call[Any], link: Link, now_ms: int) -> Send:
         if not call.attempts and self._wall_ms and type(call.request) in WRITE_REQUESTS:
             call.issued_ms = self._wall_ms() + self._clock_offset_ms
+            if not 0 < call.issued_ms < TIME_MS_MAX:  # A node would refuse this time, instead of correcting it.
+                call.issued_ms = 1
         call.attempts += 1
         call.attempts_open += 1
         link.outstanding[call.id] = now_ms
