@@ -24,6 +24,15 @@ def test_stores_with_the_same_nodes_and_token_share_a_client(monkeypatch):
     assert bucket(token=token("other")).client is not shared
 
 
+def test_options_can_be_text():
+    configured = bucket(nodes="127.0.0.1:1; 127.0.0.1:2,127.0.0.1:3;", deadline_ms=" 60\n")
+
+    assert configured.client is bucket(nodes=["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]).client
+    assert configured.deadline_ms == 60
+    with pytest.raises(ConfigError, match="the option 'deadline_ms' is 'soon': expected a whole number"):
+        bucket(deadline_ms="soon")
+
+
 def test_only_a_request_needs_the_addresses(monkeypatch):
     monkeypatch.delenv("ZDYNAMO_NODES", raising=False)
     unused = bucket()

@@ -15,6 +15,8 @@ from zdynamo.web.django import Cache
 
 pytestmark = [pytest.mark.slow, pytest.mark.zdynamo(partitions=2, buckets=BUCKETS)]
 
+OVERSIZED = bytes(9 * 2**20)
+
 # Each call, with its result if errors are ignored.
 CALLS = [
     (lambda cache: cache.get("k", "default"), "default"),
@@ -54,7 +56,7 @@ def test_values_keep_their_types(cache):
 
 
 def test_entries_expire_after_their_timeouts(cache, zdynamo_simulation):
-    timeouts = {"zero": 0, "negative": -1, "short": 1.5, "none": None, "huge": 10**12}
+    timeouts = {"zero": 0, "negative": -1, "text-zero": "0", "short": 1.5, "text": "2", "none": None, "huge": 10**12}
     cache.set_many(dict.fromkeys(["default", *timeouts], "old"), version=1)
     cache.set_many(dict.fromkeys(["default", *timeouts], "old"), version=2)
     for key, timeout in timeouts.items():
@@ -64,7 +66,7 @@ def test_entries_expire_after_their_timeouts(cache, zdynamo_simulation):
     def remaining():
         return [list(cache.get_many(["default", *timeouts], version)) for version in (1, 2)]
 
-    assert remaining() == [["default", "short", "none", "huge"]] * 2
+    assert remaining() == [["default", "short", "text", "none", "huge"]] * 2
     zdynamo_simulation.run(2_100)
     assert remaining() == [["none", "huge"]] * 2
 
@@ -117,6 +119,16 @@ def test_keys_beyond_the_limit_of_the_nodes_stay_distinct(cache):
     with pytest.warns(CacheKeyWarning):
         cache.set_many(values)
         assert cache.get_many(values) == values
+
+
+def test_ignore_exceptions_can_be_text(zdynamo_simulation):
+    for text in "True", "1", " yes":
+        assert not cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS=text).add("k", OVERSIZED)
+    for text in "False", "0", "off", "":
+        with pytest.raises(RequestError):
+            cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS=text).add("k", OVERSIZED)
+    with pytest.raises(ConfigError, match="IGNORE_EXCEPTIONS is 'maybe': use one of true, "):
+        cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS="maybe")
 
 
 def test_an_outage_raises_unless_errors_are_ignored(zdynamo_simulation, caplog):

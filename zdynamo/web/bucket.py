@@ -7,7 +7,7 @@ unsuitable bucket is therefore detected without an extra request, and nothing is
 import math
 import os
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 from zdynamo.client.api.buckets.drop import has_keys
@@ -19,6 +19,7 @@ from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.errors import ConfigError
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.parsing.values import parse_integer
 from zdynamo.protocol.client import NOT_LINEARIZABLE, TTL_MS_MAX, Absent, ClientRequest, Found, Get, Mutate, Refused
 from zdynamo.protocol.linearizable import version_in
 from zdynamo.security import tokens
@@ -47,7 +48,8 @@ class Bucket(Generic[C]):
         if not isinstance(options.get("client"), client_type | None):
             raise ConfigError(f"the option 'client' has the wrong type: pass a zdynamo.{client_type.__name__}")
         self.name = check_bucket(options.get("bucket", default_name))
-        self._deadline_ms = check_deadline(options["deadline_ms"]) if "deadline_ms" in options else None
+        deadline_ms = parse_setting("the option 'deadline_ms'", options.get("deadline_ms"), parse_integer)
+        self._deadline_ms = None if deadline_ms is None else check_deadline(deadline_ms)
         self._client_type = client_type
         self._client: C | None = options.get("client")
 
@@ -58,14 +60,21 @@ class Bucket(Generic[C]):
         return self._client
 
     @property
+    def addresses(self) -> tuple[str, ...]:
+        """The nodes from the options or the environment. As in Django, a semicolon also separates them."""
+        nodes = self.options.get("nodes") or os.environ.get(NODES_VARIABLE, "")
+        return parse_addresses([text.replace(";", ",") for text in _flatten([nodes])])
+
+    @property
     def deadline_ms(self) -> int:
         return self.client._within_ms(self._deadline_ms)
 
     def make_get(self, key: bytes) -> Get:
         return make_get(key, self.name)
 
-    def make_write(self, key: bytes, *, ttl_s: float | None = None, **fields: Any) -> Mutate:
+    def make_write(self, key: bytes, *, ttl_s: Any = None, **fields: Any) -> Mutate:
         """Build a write. As in Django, a TTL of None never ends, and a TTL of zero or less has already ended."""
+        ttl_s = parse_setting("the timeout", ttl_s, parse_integer)
         if ttl_s is None:
             expiry = {"ttl_ms": 0}
         elif ttl_s > 0:
@@ -87,8 +96,7 @@ class Bucket(Generic[C]):
         return outcomes
 
     def _shared_client(self) -> C:
-        nodes = self.options.get("nodes") or os.environ.get(NODES_VARIABLE, "")
-        addresses = parse_addresses(_flatten([nodes]))
+        addresses = self.addresses
         if not addresses:
             raise ConfigError(f"no zdynamo nodes are configured: set {NODES_VARIABLE} to HOST:PORT,HOST:PORT,HOST:PORT")
         token = self.options.get("token") or os.environ.get(tokens.VARIABLE, "")
@@ -113,6 +121,14 @@ class Bucket(Generic[C]):
         if isinstance(outcome, Found | Absent):
             return version_in(outcome.context) is None
         return isinstance(outcome, Refused) and outcome.reason.startswith(NOT_LINEARIZABLE.format(repr(self.name)))
+
+
+def parse_setting(name: str, value: Any, parse: Callable[[str], Any]) -> Any:
+    """Parse a setting if it is text, as from an environment variable. Raises: ConfigError."""
+    try:
+        return parse(value) if isinstance(value, str) else value
+    except ValueError as error:
+        raise ConfigError(f"{name} is {value!r}: {error}") from None
 
 
 def _create_command(name: str) -> str:

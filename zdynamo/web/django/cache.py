@@ -14,8 +14,9 @@ from zdynamo.client.blocking import Client
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import encode_value, value_of
 from zdynamo.errors import ConditionFailed, RequestError, WrongType
+from zdynamo.parsing.values import parse_boolean
 from zdynamo.protocol.client import ANY_VERSION, ClientRequest, Mutate, Mutated
-from zdynamo.web.bucket import Bucket
+from zdynamo.web.bucket import Bucket, parse_setting
 
 PREFIX = b"cache:"  # `clear` deletes only these keys, so it spares sessions even if they share the bucket.
 
@@ -32,6 +33,8 @@ class Cache(BaseCache):
         super().__init__(params)
         options = {"nodes": location, **params.get("OPTIONS", {})}
         self._bucket = Bucket(Client, options, default_name="web-cache", other_options=["ignore_exceptions"])
+        ignores_errors = self._bucket.options.get("ignore_exceptions") or False
+        self._ignores_errors = parse_setting("IGNORE_EXCEPTIONS", ignores_errors, parse_boolean)
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         with self._handling_errors():
@@ -59,10 +62,9 @@ class Cache(BaseCache):
         return self._write(self._make_put(self._key(key, version), value, timeout, if_version=0))
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        ttl_s = self._ttl_s(timeout)
-        if ttl_s is not None and ttl_s <= 0:
-            return self.delete(key, version)
-        return self._write(self._bucket.make_write(self._key(key, version), operation="expire", ttl_s=ttl_s))
+        request = self._bucket.make_write(self._key(key, version), operation="expire", ttl_s=self._ttl_s(timeout))
+        has_ended = request.expires_ms > 0
+        return self.delete(key, version) if has_ended else self._write(request)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         return self._write(self._bucket.make_write(self._key(key, version), operation="delete"))
@@ -142,7 +144,7 @@ class Cache(BaseCache):
         try:
             yield
         except RequestError as error:
-            if not self._bucket.options.get("ignore_exceptions"):
+            if not self._ignores_errors:
                 raise
             logging.getLogger("zdynamo.web").warning("ignored a cache error in bucket %r: %s", self._bucket.name, error)
 
