@@ -23,10 +23,9 @@ WITHIN_SECONDS = 60.0
 def secured(library, example, authority):
     """Add the options from the guide's table."""
     if library == "redis-py":
-        options = f"dict(password={TOKEN!r}, ssl_ca_certs={str(authority)!r})"
         example = example.replace("SentinelManagedConnection", "SentinelManagedSSLConnection")
-        example = example.replace("kwargs={", f'kwargs={options} | {{"ssl": True, ')
-        return example.replace('"mymaster",', f'"mymaster", **{options},')
+        example = example.replace('os.environ.get("REDIS_PASSWORD")', f'{TOKEN!r}, "ssl_ca_certs": {str(authority)!r}')
+        return example.replace("sentinel_kwargs=", 'sentinel_kwargs={"ssl": True} | ')
     constants = f"const TOKEN = {TOKEN!r}, ca = {authority.read_text()!r};\n"
     if library == "node-redis":
         return constants + example.replace("socket: {", "password: TOKEN, socket: { tls: true, ca,")

@@ -5,16 +5,14 @@ import re
 import shlex
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from benchmarks.redis_gateway.writers import example_of
 from fault_tests.browsing.recipes import read_recipe
 from redis import Redis
-from support.local import local
 
-from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
+from zdynamo.devtools.local_cluster import free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -85,14 +83,6 @@ print(*ThreadPoolExecutor(2).map(discover, ["mymaster"] * 2))
 """
 
 
-@pytest.fixture(scope="module")
-def port() -> Iterator[int]:
-    first = free_ports(2)
-    redis_port = first + PORTS_PER_NODE
-    with local("--memory", f"--port={first}", f"--redis-port={redis_port}", nodes=1):
-        yield redis_port
-
-
 def on_port(example: str, port: int) -> str:
     assert DOCUMENTED_PORTS.search(example)
     return DOCUMENTED_PORTS.sub(str(port), example)
@@ -131,11 +121,8 @@ def test_a_django_session_survives_the_change_from_one_url_and_a_cleared_cache(p
     assert visits.split() == ["4", "5", "6"]
 
 
-@pytest.mark.parametrize("name", ["django-redis", "flask-redis", "redis-py"])
-def test_threads_that_fail_over_together_forget_no_gateway(name: str, port: int) -> None:
-    example = example_of(name, []) if name == "redis-py" else read_recipe(name).code
-    gateways = [("127.0.0.1", free_ports(1)), ("127.0.0.1", port)]
-    example = re.sub("gateways = .*", f"gateways = {gateways}", example)
+def test_threads_that_fail_over_together_forget_no_gateway(port: int) -> None:
+    example = example_of("redis-py", [("127.0.0.1", free_ports(1)), ("127.0.0.1", port)])
 
     assert output_of(sys.executable, "-c", example + CONCURRENT_DISCOVERY).split() == ["2", "2"]
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from importlib.metadata import version
 from pathlib import Path
 
+from fault_tests.browsing.recipes import read_redis_py_recipe
 from harness.redis_connection import Address
 
 from benchmarks.systems.system import SystemFailed
@@ -56,8 +57,10 @@ def library_version(library: str) -> str:
 
 def example_of(library: str, sentinels: Sequence[Address]) -> str:
     """Return the guide's example for a library, with other addresses."""
+    if library == "redis-py":
+        return re.sub(r"gateways = .*", f"gateways = {json.dumps(sentinels)}", read_redis_py_recipe())
     example = GUIDE.read_text().split(f"\n### {library}\n")[1].split("```")[1].partition("\n")[2]
-    listed = sentinels if library == "redis-py" else [{"host": host, "port": port} for host, port in sentinels]
+    listed = [{"host": host, "port": port} for host, port in sentinels]
     return re.sub(r"gateways = .*", f"gateways = {json.dumps(listed)};", example)
 
 

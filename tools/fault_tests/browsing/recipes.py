@@ -38,13 +38,32 @@ def read_recipe(name: Name, release: str | None = None) -> Recipe:
     """Return a recipe of this checkout or of a release. Raises: WrongUsage."""
     guide, framework = SECTIONS[name]
     text = _read_released(guide, release) if release else (ROOT / guide).read_text()
-    section = text.partition(f"\n## {framework}\n")[2].partition("\n## ")[0]
-    block = re.search(r"^```(?:python|js)\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
-    if not block:
+    section = _find_section(text, framework)
+    code = _code_for(framework, section)
+    if not code:
         raise WrongUsage(f"{guide} has no code under the heading {framework}: choose other --recipes")
     lines = re.findall(r"^zdynamo (bucket create .*)", section, re.MULTILINE)
     commands = [tuple(shlex.split(line, comments=True)) for line in lines]
-    return Recipe(name=name, framework=framework, is_native=guide == NATIVE_GUIDE, code=block[1], commands=commands)
+    return Recipe(name=name, framework=framework, is_native=guide == NATIVE_GUIDE, code=code, commands=commands)
+
+
+def read_redis_py_recipe() -> str:
+    """Return the code that defines a redis-py `client` without a framework."""
+    section = _find_section((ROOT / REDIS_GUIDE).read_text(), "redis-py")
+    return _code_for("redis-py", section)
+
+
+def _find_section(page: str, framework: str) -> str:
+    """Return the first section whose heading is the framework or a list that includes it, or an empty string."""
+    sections = page.split("\n## ")[1:]
+    return next((each for each in sections if framework in re.split(", | and ", each.partition("\n")[0])), "")
+
+
+def _code_for(framework: str, section: str) -> str:
+    """Return a section's first code block, without the parts whose comment "# For ..." names another framework."""
+    block = re.search(r"^```(?:python|js)\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
+    shared, *parts = re.split(r"^(?=# For .*:$)", block[1] if block else "", flags=re.MULTILINE)
+    return shared + "".join(part for part in parts if part.startswith(f"# For {framework}"))
 
 
 def _read_released(guide: str, release: str) -> str:
