@@ -87,6 +87,46 @@ def test_bulk_calls_accept_any_number_of_keys(cache):
     assert "c" not in cache
 
 
+def test_bulk_calls_outlast_their_deadline_while_they_make_progress(zdynamo_simulation):
+    cache = cache_on(zdynamo_simulation, DEADLINE_MS=100)
+    values = {number: number for number in range(1_500)}
+    zdynamo_simulation.disturb(delay_ms=(10, 10))
+    began_ms = zdynamo_simulation.time_ms
+
+    assert cache.set_many(values, timeout=None) == []
+    assert zdynamo_simulation.time_ms - began_ms > 100
+    assert cache.get_many(values) == values
+    cache.delete_many(range(500, 1_500))
+    assert list(cache.get_many(values)) == list(range(500))
+    zdynamo_simulation.disturb(delay_ms=(20, 20))
+    cache.clear()
+    assert cache.get_many(range(500)) == {}
+
+
+def test_an_oversized_value_fails_only_its_own_key(cache, zdynamo_simulation):
+    lenient = cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS=True)
+
+    assert lenient.set_many({"a": 1, "large": OVERSIZED, "b": 2}) == ["large"]
+    assert async_to_sync(lenient.aset_many)({"large": OVERSIZED, "c": 3}) == ["large"]
+    with pytest.raises(RequestError, match="use at most") as raised:
+        cache.set_many({"large": OVERSIZED, "d": 4})
+
+    assert raised.value.may_be_applied
+    assert cache.get_many("abcd") == {"a": 1, "b": 2, "c": 3, "d": 4}
+
+
+def test_async_bulk_calls_send_their_requests_together(cache, zdynamo_simulation):
+    values = dict.fromkeys(range(50), 1)
+    began_ms = zdynamo_simulation.time_ms
+
+    assert async_to_sync(cache.aset_many)(values, timeout=None, version=2) == []
+    assert async_to_sync(cache.aget_many)(values, version=2) == values
+    async_to_sync(cache.adelete_many)(values, version=2)
+
+    assert zdynamo_simulation.time_ms - began_ms < 200
+    assert cache.get_many(values, version=2) == {}
+
+
 @pytest.mark.parametrize(("value", "delta"), [(0, -1), (0, 2**60 - 1), (0, 1 - 2**60), (2**70, 1), (1, Decimal("0.5"))])
 def test_incr_is_exact_keeps_the_expiry_and_creates_no_key(cache, zdynamo_simulation, value, delta):
     cache.set("k", value)
@@ -133,11 +173,11 @@ def test_ignore_exceptions_can_be_text(zdynamo_simulation):
 
 def test_an_outage_raises_unless_errors_are_ignored(zdynamo_simulation, caplog):
     strict = cache_on(zdynamo_simulation, DEADLINE_MS=100)
-    lenient = cache_on(zdynamo_simulation, DEADLINE_MS=100, IGNORE_EXCEPTIONS=True)
     zdynamo_simulation.pause("a")
     zdynamo_simulation.pause("b")
 
     for call, result in CALLS:
+        lenient = cache_on(zdynamo_simulation, DEADLINE_MS=100, IGNORE_EXCEPTIONS=True)
         caplog.clear()
         began_ms = zdynamo_simulation.time_ms
         with pytest.raises(RequestError):
@@ -145,6 +185,32 @@ def test_an_outage_raises_unless_errors_are_ignored(zdynamo_simulation, caplog):
         assert zdynamo_simulation.time_ms - began_ms <= 110
         assert call(lenient) == result
         assert "ignored a cache error in bucket 'web-cache'" in caplog.text
+
+
+def test_all_calls_together_wait_for_an_outage_once(zdynamo_simulation):
+    cache = cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS=True)
+    zdynamo_simulation.kill("a")
+    zdynamo_simulation.kill("b")
+    cache.get("k")
+    began_ms = zdynamo_simulation.time_ms
+
+    assert [call(cache) for call, _ in CALLS] == [result for _, result in CALLS]
+    assert zdynamo_simulation.time_ms - began_ms < 500
+
+
+def test_each_class_of_ignored_error_is_logged_once_a_minute(zdynamo_simulation, caplog):
+    db = zdynamo_simulation.client()
+    db.topology()
+    for name in "abc":
+        zdynamo_simulation.kill(name)
+
+    for _ in range(90):
+        cache = Cache("", {"OPTIONS": {"CLIENT": db, "IGNORE_EXCEPTIONS": True}})  # As for each ASGI request.
+        cache.get_many("abc")
+        zdynamo_simulation.run(1_000)
+    cache.set("k", OVERSIZED)
+
+    assert ["no node could be reached" in message for message in caplog.messages] == [True, True, False]
 
 
 @pytest.mark.parametrize("bucket", ["missing", "default", "lww", "counter", "used"])

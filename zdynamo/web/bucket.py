@@ -15,7 +15,7 @@ from zdynamo.client.api.buckets.settings import buckets
 from zdynamo.client.api.update import StepsTo
 from zdynamo.client.api.validation import UNSENT, check_bucket, check_deadline, make_get
 from zdynamo.client.base import BaseClient, _flatten
-from zdynamo.client.engine.calls import Batch, Call
+from zdynamo.client.engine.calls import Batch, Call, Submission, T
 from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.errors import ConfigError
 from zdynamo.keyspace import DEFAULT_BUCKET
@@ -24,6 +24,7 @@ from zdynamo.protocol.client import NOT_LINEARIZABLE, TTL_MS_MAX, Absent, Client
 from zdynamo.protocol.linearizable import version_in
 from zdynamo.security import tokens
 from zdynamo.system.addresses import NODES_VARIABLE, parse_addresses
+from zdynamo.web.outages import wait_once
 
 C = TypeVar("C", bound=BaseClient)
 
@@ -85,15 +86,20 @@ class Bucket(Generic[C]):
 
     def send(self, request: ClientRequest) -> StepsTo[Outcome]:
         """Return the outcome of a request, even a failure. Raises: ConfigError."""
-        outcome: Outcome = yield Call(request, read=raw_outcome, deadline_ms=self.deadline_ms)
-        yield from self._require_linearizable([outcome])
-        return outcome
+        return self.run(self._submit(Call(request, read=raw_outcome, deadline_ms=self.deadline_ms)))
 
     def send_many(self, requests: list[ClientRequest]) -> StepsTo[list[Outcome]]:
         """Return the outcomes of concurrent requests, in order. Raises: ConfigError."""
-        outcomes: list[Outcome] = yield Batch(requests, read=list, deadline_ms=self.deadline_ms)
-        yield from self._require_linearizable(outcomes)
-        return outcomes
+        return self.run(self._submit(Batch(requests, read=list, deadline_ms=self.deadline_ms, renews_deadline=True)))
+
+    def run(self, steps: StepsTo[T]) -> StepsTo[T]:
+        """Run the steps of a client operation, without waiting for an outage that this worker has already met."""
+        return wait_once(self.client, self.deadline_ms, steps)
+
+    def _submit(self, submission: Submission[Any]) -> StepsTo[Any]:
+        outcome = yield submission
+        yield from self._require_linearizable(outcome if isinstance(outcome, list) else [outcome])
+        return outcome
 
     def _shared_client(self) -> C:
         addresses = self.addresses

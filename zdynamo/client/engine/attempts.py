@@ -21,6 +21,9 @@ attempt succeeds instead, the client *confirms* it with another retry (`core/rec
 
 A linearizable bucket applies each request ID at most once, so there `QuorumNotMet` and `OutcomeUnknown` are retried
 until the deadline, and a failed condition is the outcome of every attempt.
+
+A call that *fails fast* does not wait for an outage to end. After a missed quorum or a retryable refusal, it goes only
+to nodes that have not had it, and it ends if every connection has failed. It still waits for slow or overloaded nodes.
 """
 
 from collections.abc import Callable
@@ -221,6 +224,7 @@ class Attempts:
 
     def on_timer(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
+        call.follow_batch_deadline()
         if now_ms >= call.due_ms:
             if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
                 self._health.ping(call.link, now_ms)
@@ -238,11 +242,13 @@ class Attempts:
                 return self.advance_direct(call, call.direct, call.direct.decide(), now_ms)
             case "delayed":
                 is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
-                if is_missed and not call.policy.is_linearizable:
+                if (is_missed and not call.policy.is_linearizable) or _needs_untried_node(call):
                     return self._retry_elsewhere(call, now_ms)
                 return self._route(call, now_ms)
 
     def _on_still_parked(self, call: Call[Any], now_ms: int) -> list[Effect]:
+        if call.fails_fast and self._routes.unreached:
+            return self._finish_unreached(call)
         if not (call.attempts or self._routes.has_had_response) and self._routes.unreached:
             return self._finish(call)
         self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
@@ -276,12 +282,18 @@ class Attempts:
         return [send]
 
     def _park(self, call: Call[Any], link: Link | None, now_ms: int) -> list[Effect]:
+        if call.fails_fast and self._routes.unreached:
+            return self._finish_unreached(call)
         call.state = "parked"
         self._parked[call.id] = call
         if link:
             link.outstanding[call.id] = now_ms  # Lets the call fail if its only permitted node is unreachable.
         self.timers.wake(call, min(call.due_ms, now_ms + CONNECT_WAIT_MS))
         return []
+
+    def _finish_unreached(self, call: Call[Any]) -> list[Effect]:
+        is_unknown = call.is_write and call.attempts_open
+        return self._finish(call, OutcomeUnknown(call.id, needed=1, got=0) if is_unknown else self._routes.unreached)
 
     def route_parked(self, now_ms: int) -> list[Effect]:
         parked, self._parked = self._parked, {}
@@ -353,6 +365,7 @@ class Attempts:
         if type(answer) is Refused and self._discovery.is_temporary_mismatch(answer, call.bound_to):
             answer = replace(answer, retry=True)
         call.last, call.failed_at_ms = answer, now_ms
+        call.follow_batch_deadline()
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
         if link is call.first_coordinator and not call.first_coordinator_has_retry:
@@ -372,6 +385,9 @@ class Attempts:
         if call.link is not link or (type(answer) is Stale and call.await_other_attempt()):
             return []  # Another attempt decides the outcome. A write is reissued only if all of them are stale.
         match answer:
+            case Refused(retry=True) if call.fails_fast:
+                call.detach()
+                return self._discovery.on_refusal(answer, now_ms) + self._retry_elsewhere(call, now_ms)
             case Refused(retry=True):
                 return self._discovery.on_refusal(answer, now_ms) + self._back_off(call, now_ms)
             case Overloaded(retry_after_ms=retry_after_ms):
@@ -379,7 +395,7 @@ class Attempts:
                 if call.policy.is_linearizable:  # Return to the same owner, because a second proposer would add load.
                     call.tried = [other for other in call.tried if other is not link]
                 return effects
-            case QuorumNotMet() | OutcomeUnknown() if call.policy.is_linearizable:
+            case QuorumNotMet() | OutcomeUnknown() if call.policy.is_linearizable and not call.fails_fast:
                 return self._discovery.refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
             case QuorumNotMet() | OutcomeUnknown() if not call.bound_to:
                 call.detach()
@@ -458,6 +474,10 @@ class Attempts:
                 link.outstanding.pop(call.id, None)
         outcome = outcome or call.isolated_view or call.failure_outcome(self._routes.unreached)
         return self._flow.finish(call, outcome)
+
+
+def _needs_untried_node(call: Call[Any]) -> bool:
+    return call.fails_fast and isinstance(call.last, QuorumNotMet | OutcomeUnknown | Refused)
 
 
 def _lacks_owners(call: Call[Any], failure: Failure) -> bool:

@@ -12,7 +12,8 @@ Extra attempts, and the confirmations that follow them, would multiply an overlo
    is *fast*. A node that only just keeps up cannot take a whole window of calls.
 3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
 4. A node that is silent for `SILENT_SHARE` of the deadline loses its calls to a healthier one at any load.
-5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node.
+5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node. A call
+   that fails fast needs no token either, because it would otherwise be retried until its deadline.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
@@ -174,9 +175,10 @@ class Failover:
             for link in responsive[:MISSED_QUORUM_NODES_MAX]:
                 self._health.ping(link, now_ms)
             waited_ms = now_ms - call.failed_at_ms
-            is_pending = self._routes.topology is None or any(_is_pending(link, now_ms) for link in untried)
+            awaits_members = self._routes.topology is None and not call.fails_fast
+            is_pending = awaits_members or any(_is_pending(link, now_ms) for link in untried)
             return recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
-        is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy
+        is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy or call.fails_fast
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:

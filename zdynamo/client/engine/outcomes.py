@@ -65,6 +65,13 @@ class DriverEnded(Struct, frozen=True):
 Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | IoFailed | DriverEnded
 
 
+def is_unavailable(outcome: Outcome) -> bool:
+    """Return True if the cluster could not serve a valid request, for another reason than load shedding."""
+    if isinstance(outcome, messages.Refused):
+        return outcome.retry
+    return isinstance(outcome, DeadlinePassed | NoNodeReached | messages.QuorumNotMet | messages.OutcomeUnknown)
+
+
 def context_of(outcome: Outcome) -> bytes:
     """Return the context of a successful write. Raises: RequestError, Malformed."""
     if isinstance(outcome, messages.Done):

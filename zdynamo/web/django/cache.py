@@ -2,15 +2,19 @@
 
 import logging
 import pickle
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import sha256
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, MEMCACHE_MAX_KEY_LENGTH, BaseCache
 
+from zdynamo.client.api.operations import delete_prefix, update
+from zdynamo.client.api.update import Steps
 from zdynamo.client.blocking import Client
+from zdynamo.client.engine.health import NEVER_MS
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import encode_value, value_of
 from zdynamo.errors import ConditionFailed, RequestError, WrongType
@@ -24,6 +28,14 @@ PREFIX = b"cache:"  # `clear` deletes only these keys, so it spares sessions eve
 # and an increment requires a result that it cannot reach from 0.
 INTEGER_OFFSET = 2**62
 INTEGER_LIMIT = 2**60  # Larger integers are pickled.
+
+CLEAR_STEP_MS = (
+    30_000  # The shortest deadline for a step of `clear`, which can scan tens of thousands of entries.
+)
+WARNING_INTERVAL_MS = 60_000
+
+# When each client last logged an ignored error, by bucket and class of error.
+_warned_at_ms: WeakKeyDictionary[Client, dict[tuple[str, type], int]] = WeakKeyDictionary()
 
 
 class Cache(BaseCache):
@@ -44,10 +56,7 @@ class Cache(BaseCache):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         requests = {key: self._bucket.make_get(self._key(key, version)) for key in keys}
-        with self._handling_errors():
-            results = zip(requests, map(value_of, self._send_many(requests.values())), strict=True)
-            return {key: _decode(found.value) for key, found in results if found}
-        return {}
+        return {key: _decode(found.value) for key, found in self._send_many(requests, value_of).items() if found}
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         self._write(self._make_put(self._key(key, version), value, timeout))
@@ -55,8 +64,9 @@ class Cache(BaseCache):
     def set_many(
         self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        requests = [self._make_put(self._key(key, version), value, timeout) for key, value in data.items()]
-        return [] if self._write_many(requests) else list(data)
+        requests = {key: self._make_put(self._key(key, version), value, timeout) for key, value in data.items()}
+        stored = self._send_many(requests, _has_effect)
+        return [key for key in requests if key not in stored]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         return self._write(self._make_put(self._key(key, version), value, timeout, if_version=0))
@@ -70,7 +80,8 @@ class Cache(BaseCache):
         return self._write(self._bucket.make_write(self._key(key, version), operation="delete"))
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        self._write_many([self._bucket.make_write(self._key(key, version), operation="delete") for key in keys])
+        requests = [self._bucket.make_write(self._key(key, version), operation="delete") for key in keys]
+        self._send_many(dict(enumerate(requests)), _has_effect)
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Add to a value atomically, and keep its expiry. Raises: ValueError if the key is absent."""
@@ -87,16 +98,30 @@ class Cache(BaseCache):
                 request = bucket.make_write(stored_key, operation="bounded_increment", by=delta, minimum=INTEGER_LIMIT)
                 with suppress(ConditionFailed, WrongType):  # The value is absent or pickled.
                     return _decode(answer_of(self._send(request), Mutated).result)
-            return _decode(self._handle().update(stored_key, add_delta, keep_ttl=True, deadline_ms=bucket.deadline_ms))
+            steps = update(self._handle(), stored_key, add_delta, keep_ttl=True, deadline_ms=bucket.deadline_ms)
+            return _decode(self._run(steps))
         return None
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Call `incr`. Django 5.2 would read and then write, which loses concurrent increments and the expiry."""
         return await sync_to_async(self.incr)(key, delta, version)
 
+    # Django would make a separate call for each key.
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: Mapping[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
+
     def clear(self) -> None:
         with self._handling_errors():
-            self._handle().delete_prefix(PREFIX, deadline_ms=self._bucket.deadline_ms)
+            self._run(delete_prefix(self._handle(), PREFIX, deadline_ms=max(CLEAR_STEP_MS, self._bucket.deadline_ms)))
 
     def _key(self, key: Any, version: int | None) -> bytes:
         name: bytes = self.make_and_validate_key(key, version).encode(errors="surrogatepass")
@@ -116,22 +141,31 @@ class Cache(BaseCache):
     def _write(self, request: Mutate) -> bool:
         """Return True if the write had an effect."""
         with self._handling_errors(), suppress(ConditionFailed):
-            return bool(answer_of(self._send(request), Mutated).result)
-        return False
-
-    def _write_many(self, requests: list[Mutate]) -> bool:
-        """Return False if an error was ignored."""
-        with self._handling_errors():
-            for outcome in self._send_many(requests):
-                answer_of(outcome, Mutated)
-            return True
+            return _has_effect(self._send(request))
         return False
 
     def _send(self, request: ClientRequest) -> Outcome:
         return self._bucket.client._run(self._bucket.send(request))
 
-    def _send_many(self, requests: Iterable[ClientRequest]) -> list[Outcome]:
-        return self._bucket.client._run(self._bucket.send_many(list(requests)))
+    def _send_many(self, requests: Mapping[Any, ClientRequest], read: Callable[[Outcome], Any]) -> dict[Any, Any]:
+        """Send all requests, and return their results by key. Omit the keys whose errors are ignored."""
+        results = {}
+        errors = []
+        with self._handling_errors():
+            outcomes = self._bucket.client._run(self._bucket.send_many(list(requests.values())))
+            for key, outcome in zip(requests, outcomes, strict=True):
+                try:
+                    results[key] = read(outcome)
+                except RequestError as error:
+                    errors.append(error.with_traceback(None))  # A reference cycle would retain all values.
+            if errors:
+                has_written = any(isinstance(outcome, Mutated) for outcome in outcomes)
+                errors[0].may_be_applied = has_written or any(error.may_be_applied for error in errors)
+                raise errors.pop(0)
+        return results
+
+    def _run(self, steps: Steps) -> Any:
+        return self._bucket.client._run(self._bucket.run(steps))
 
     def _handle(self) -> Client:
         """Return a handle for calls that any bucket would accept, after a read has shown that this one is suitable."""
@@ -146,7 +180,21 @@ class Cache(BaseCache):
         except RequestError as error:
             if not self._ignores_errors:
                 raise
-            logging.getLogger("zdynamo.web").warning("ignored a cache error in bucket %r: %s", self._bucket.name, error)
+            self._warn(error)
+
+    def _warn(self, error: RequestError) -> None:
+        """Log an ignored error, unless one of its class has been logged recently."""
+        warned_at_ms = _warned_at_ms.setdefault(self._bucket.client, {})
+        kind = self._bucket.name, type(error)
+        now_ms = self._bucket.client._now_ms()
+        if now_ms - warned_at_ms.get(kind, NEVER_MS) >= WARNING_INTERVAL_MS:
+            warned_at_ms[kind] = now_ms
+            logger = logging.getLogger("zdynamo.web")
+            logger.warning("ignored a cache error in bucket %r: %s", self._bucket.name, str(error))
+
+
+def _has_effect(outcome: Outcome) -> bool:
+    return bool(answer_of(outcome, Mutated).result)
 
 
 def _is_small_integer(value: Any) -> bool:
