@@ -10,7 +10,8 @@ PAGE = ROOT / "docs" / "design" / "limits-of-checks.md"
 VERIFICATION = PAGE.with_name("verification.md")
 ROW = re.compile(r'^\| `([a-z-]+)` \| [^|]+ \| [^|]+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
 CITATIONS = {name: (sentence, page) for name, sentence, page in ROW.findall(PAGE.read_text())}
-SOURCES = "".join(path.read_text() for path in (ROOT / "zdynamo" / "simulation").rglob("*.py"))
+CHECKERS = (ROOT / "zdynamo" / "simulation", ROOT / "tools" / "fault_tests" / "experiment")
+SOURCES = "".join(path.read_text() for folder in CHECKERS for path in folder.rglob("*.py"))
 
 
 def test_every_guarantee_names_invariants_that_the_simulator_reports() -> None:

@@ -228,7 +228,7 @@ def test_a_missing_or_duplicate_response_is_a_violation() -> None:
 
 def test_a_response_after_the_deadline_is_a_violation() -> None:
     assert broken(get("", 0, 1_100)) == []
-    assert broken(get("", 0, 1_300)) == [ANSWER]
+    assert broken(get("", 0, 1_300)) == ["answer-in-time"]
 
 
 def test_two_operations_with_one_request_id_are_a_violation() -> None:

@@ -5,8 +5,10 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import tomllib
 from pathlib import Path
+from random import Random
 
 import pytest
 from fault_tests.experiment import plan as plans
@@ -39,13 +41,14 @@ from fault_tests.experiment.run import Experiment, cluster_of, is_exit_expected,
 from fault_tests.experiment.verdict import judge
 from fault_tests.faults.cluster import ChaosCluster, as_toml
 from fault_tests.workloads.clients import clients_of
-from fault_tests.workloads.workers import working
+from fault_tests.workloads.workers import PacedWorker, running, working
 from harness.cluster import wait_until
 from harness.releases import COMMITS
 from msgspec.structs import replace
 from support.hosts import needs_hosts
 
 from zdynamo import Client
+from zdynamo.devtools.local_cluster import ClusterFailed
 
 CHAOS = Path(__file__).parent.parent.parent / "tools" / "chaos.py"
 SMALL = LoadPlan(workers=4, clients=2, rate=200, keys=20, sets=5)
@@ -81,6 +84,87 @@ def test_a_retried_put_may_return_only_after_a_fallback_a_lost_disk_or_before_an
     assert violations(three_nodes, UpgradeSpan("0.4", 0, 15), *lines) == {}
     for release in list(COMMITS)[4:]:
         assert violations(three_nodes, UpgradeSpan(release, 0, 15), *lines) == {"no-resurrection": 1}
+
+
+SPLIT = FaultRecord(kind="split", what="split", at_ms=0, ended_ms=30_000)
+RETRIED = put("one", 10, bucket=SLOPPY, doubled=True)
+
+
+def violations_after_replacing(first: Call, *conditions: Line, final: tuple[str, ...] = ("one", "two")) -> set[str]:
+    """Return the violated guarantees if a put is replaced long after its deadline."""
+    second = put("two", 20_000, bucket=first.bucket, context_values=("one",))
+    return set(violations(*conditions, first, second, LoadSpan(0, 60_000), FinalValues(first.bucket, "k", final)))
+
+
+def test_a_replaced_put_may_return_late_only_after_a_retry_with_fallbacks_during_a_fault() -> None:
+    rejected = {"no-resurrection", "no-needless-siblings"}
+
+    assert violations_after_replacing(RETRIED, SPLIT) == set()
+    assert violations_after_replacing(replace(RETRIED, doubled=False), SPLIT) == rejected
+    assert violations_after_replacing(replace(RETRIED, bucket=STRICT), SPLIT) == rejected
+    assert violations_after_replacing(RETRIED, SPLIT, Header("kills", 1, 3, owners_only=True)) == rejected
+    assert violations_after_replacing(RETRIED, replace(SPLIT, at_ms=10_000)) == rejected
+    assert violations_after_replacing(RETRIED, replace(SPLIT, ended_ms=5)) == rejected
+
+
+@pytest.mark.parametrize(
+    ("final", "broken"),
+    [
+        (("one",), "no-lost-write"),
+        (("two", "never put"), "one-answer"),
+        (("one", "one", "two"), "no-needless-siblings"),
+    ],
+)
+def test_a_retry_during_a_fault_excuses_no_lost_phantom_or_repeated_value(final: tuple[str, ...], broken: str) -> None:
+    assert violations_after_replacing(RETRIED, SPLIT, final=final) == {broken}
+
+
+@pytest.mark.parametrize(("late_ms", "broken"), [(1_010, {}), (1_201, {"answer-in-time": 1})])
+def test_a_call_must_give_up_one_second_after_its_deadline(late_ms: int, broken: dict[str, int]) -> None:
+    failed = call("get", 0, outcome="nothing")
+
+    assert violations(replace(failed, took_ms=failed.deadline_ms + late_ms)) == broken
+
+
+def test_a_call_that_never_returns_fails_the_run() -> None:
+    called = threading.Event()
+    released = threading.Event()
+
+    class StuckWorker(PacedWorker):
+        def step(self) -> None:
+            called.set()
+            released.wait()
+
+    worker = StuckWorker("stuck", Random(0), interval_s=0, deadline_ms=1)
+    worker.timeout_s = 0
+
+    with pytest.raises(ClusterFailed, match="a call of stuck did not return"), running([worker]):
+        called.wait()
+    released.set()
+    worker.join()
+
+
+@pytest.mark.parametrize(
+    ("setting", "expected_line"),
+    [("must_converge_s = 0.001", Convergence), ("[node.storage]\nunknown = 1", Header)],
+    ids=["violation", "no verdict"],
+)
+def test_a_failed_run_keeps_its_history_and_logs(tmp_path: Path, setting: str, expected_line: type) -> None:
+    plan = tmp_path / "plan.toml"
+    plan.write_text(
+        "steps = 1\ncalm_s = [0.3, 0.3]\nfault_s = [0.2, 0.2]\ndetect_s = 0\nquiet_s = 0\nconverge_s = 0\n"
+        f"{setting}\n[load]\nrate = 50\n[faults.pause]\n"
+    )
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+
+    command = [sys.executable, CHAOS, "--plan", plan]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+
+    (kept,) = tmp_path.glob("zdynamo-chaos-*")
+    assert done.returncode == 1
+    assert f"logs are in {kept}\n" in done.stderr
+    assert expected_line in map(type, read(kept / "history.jsonl"))
+    assert sorted(log.name for log in kept.glob("*.log")) == ["a.log", "b.log", "c.log"]
 
 
 def test_valid_history_has_no_violations() -> None:
@@ -179,6 +263,7 @@ def test_without_nftables_the_command_says_so_and_uses_the_relay(tmp_path: Path)
     )
 
     assert relayed.returncode == 0
+    assert "failed run" not in relayed.stderr
     assert "nftables, util-linux, so link faults use a TCP relay" in relayed.stderr.splitlines()[0]
     assert (refused.returncode, refused.stderr.count("\n")) == (2, 1)
 

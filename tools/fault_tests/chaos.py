@@ -2,7 +2,8 @@
 
 Starts node processes in a temporary directory. While several threads put, get and delete keys, the tool injects the
 process, network, disk and clock faults of a plan. It then clears all faults, waits for the replicas to converge and
-reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan or history is invalid.
+reads every key. Exits with 1 if a guarantee is violated, and with 2 if the plan or history is invalid. A run that
+fails or is interrupted keeps its history and the nodes' logs, and prints their directory.
 
     tools/chaos.py                          20 kills of three nodes with RocksDB, about three minutes
     tools/chaos.py --plan all               another plan: a name from --list, or a file
@@ -55,6 +56,7 @@ from harness.runner import Seed, exit_with_list, random_seed, replay_command
 from msgspec import Struct, field
 
 from fault_tests.experiment import plan as plans
+from fault_tests.experiment.evidence import keep_evidence
 from fault_tests.experiment.history import FaultRecord, Line, Recorder, check_complete, read
 from fault_tests.experiment.plan import LinearizablePlan, Network, Plan, PlanError
 from fault_tests.experiment.run import run_plan
@@ -126,24 +128,31 @@ def run(options: Options) -> Verdict:
         exit_with_list(options, ["PLAN", "DESCRIPTION"], rows)
     if options.export:
         _open_output("--export", options.export, "ab").close()  # Fail before the run.
-    lines = read(options.check) if options.check else record_history(options)
+    return _judge_history(read(options.check), options) if options.check else _run_experiment(options)
+
+
+def _judge_history(lines: list[Line], options: Options) -> Verdict:
     if options.export:
         write_history(options.export, operations_in(lines))
     check_complete(lines)
     return judge(lines)
 
 
-def record_history(options: Options) -> list[Line]:
-    """Run the fault plan and return the recorded operations, faults and final values."""
+def _run_experiment(options: Options) -> Verdict:
+    """Run the fault plan and judge its history. Unless the run passes, keep the history and the logs."""
     name, plan = load_plan(options)
     _check_environment(plan, options)
     note(f"to repeat this run: {replay_command('tools/chaos.py', options, omit=('history', 'export', 'keep'))}")
-    with run_folder("chaos", options.keep) as folder, ExitStack() as stack, progress_bar(name, plan.steps) as progress:
-        stack.enter_context(forbid_io_errors(folder))
+    with run_folder("chaos", options.keep) as folder, ExitStack() as on_failure, ExitStack() as stack:
         file = stack.enter_context(_open_output("--history", options.history, "wb")) if options.history else None
         recorder = Recorder(file)
-        run_plan(plan, name, options.seed, folder, recorder, stack.enter_context(_logging(progress, recorder)))
-    return recorder.lines
+        on_failure.callback(keep_evidence, recorder.lines, folder, is_temporary=options.keep is None)
+        with forbid_io_errors(folder), progress_bar(name, plan.steps) as bar, _logging(bar, recorder) as progress:
+            run_plan(plan, name, options.seed, folder, recorder, progress)
+        verdict = _judge_history(recorder.lines, options)
+        if verdict.holds:
+            on_failure.pop_all()
+    return verdict
 
 
 def _check_environment(plan: Plan, options: Options) -> None:

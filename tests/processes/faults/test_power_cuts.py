@@ -58,7 +58,7 @@ def test_a_backup_that_follows_a_power_cut_waits_for_the_recovery(tmp_path):
     steps = PLAN.format(durability="interval").replace("steps = 1", "steps = 2").replace("[1.5, 1.5]", "[0, 0]")
     plan.write_text(steps + "backs_up = true")
 
-    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--json"]
+    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--json", "--keep", tmp_path / "run"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert done.stdout, done.stderr  # The exit code is 1 in any case, because unsynced writes are lost.

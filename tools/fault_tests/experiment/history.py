@@ -33,6 +33,8 @@ EVERYWHERE = "every replica"
 RESTORED = "the restored cluster"
 DATA_LOSSES = ("lost-disk", "power-cut", "damaged-block")  # The faults in which a node loses stored writes.
 LEVEL_LEARNED_MS = 2 * REFRESH_MS  # Clients learn of a new feature level when they refresh the topology.
+OVERDUE_MS = 1_000  # docs/guide/python.md: a blocking call gives up this long after its deadline.
+WAKE_UP_MS = 200  # The time that a worker may then need to run and read the clock.
 NO_RECEIPTS = ("0.2", "0.3", "0.4")  # The releases whose receipts do not stop every late attempt.
 
 
@@ -453,7 +455,7 @@ def check_complete(lines: Sequence[Line]) -> None:
 def history_of(lines: Sequence[Line]) -> History:
     """Convert history lines to the input of the simulator's invariant checks."""
     operations: list[Operation] = []
-    history = History(operations=operations, ended_ms=0, lww=frozenset({LWW}))
+    history = History(operations=operations, ended_ms=0, lww=frozenset({LWW}), answers_late_ms=OVERDUE_MS + WAKE_UP_MS)
     for number, line in enumerate(lines):
         if isinstance(line, Call):
             operations.append(_operation(line, number))
@@ -476,12 +478,26 @@ def _add_conditions(history: History, lines: Sequence[Line]) -> None:
     intact_until_ms = min((fault.at_ms for fault in losses), default=math.inf)
     upgraded_ms = max((line.ended_ms + LEVEL_LEARNED_MS for line in lines if isinstance(line, UpgradeSpan)), default=-1)
     always_had_receipts = any(isinstance(line, UpgradeSpan) and line.release not in NO_RECEIPTS for line in lines)
+    load = next((line for line in lines if isinstance(line, LoadSpan)), None)
     clock_faults = (fault for fault in faults if fault.kind == "clock")
     history.clock_steps_ms = [at_ms for fault in clock_faults for at_ms in (fault.at_ms, fault.ended_ms)]
     for operation in history.operations:
         operation.degraded = operation.decided_ms >= intact_until_ms
         operation.strict |= header.owners_only and not operation.degraded
         operation.legacy = not always_had_receipts and (operation.legacy or operation.begin_ms <= upgraded_ms)
+        # [exemption: disjoint-quorums] A fault can hide one attempt's version for longer than any deadline.
+        operation.twins = operation.doubled and not operation.strict and not _is_undisturbed(operation, load, faults)
+
+
+def _is_undisturbed(operation: Operation, load: LoadSpan | None, faults: Iterable[FaultRecord]) -> bool:
+    """Return True if the history shows that no attempt of an operation met a fault, or the rejoining after one.
+
+    Faults are recorded only within `load`. Before that, an upgrade may restart the nodes.
+    """
+    if load is None or operation.begin_ms < load.from_ms:
+        return False
+    spans = ((fault.at_ms, fault.ended_ms + 1_000 * (fault.rejoined_s or 0)) for fault in faults)
+    return all(operation.last_attempt_ms < from_ms or until_ms < operation.begin_ms for from_ms, until_ms in spans)
 
 
 def restored_history_of(lines: Sequence[Line]) -> History | None:

@@ -64,6 +64,7 @@ GUARANTEES = (
     "no-needless-siblings",
     "puts-overwrite",
     "one-answer",
+    "answer-in-time",
     "convergence",
     "hints-drain",
     "nothing-left-over",

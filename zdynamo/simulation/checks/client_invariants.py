@@ -50,7 +50,7 @@ def one_answer(history: History) -> Iterator[Violation]:
             yield Violation("one-answer", f"{name(operation)} completed {operation.answers} times", operation.place)
         elif spent_ms > operation.deadline_ms + history.answers_late_ms:
             description = f"{name(operation)} took {spent_ms} ms, but its deadline is {operation.deadline_ms} ms"
-            yield Violation("one-answer", description, operation.place)
+            yield Violation("answer-in-time", description, operation.place)
 
 
 def no_phantom_value(history: KeyHistory) -> Iterator[Violation]:
