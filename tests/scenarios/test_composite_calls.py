@@ -5,11 +5,12 @@ from functools import partial
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from zdynamo import DELETE
 from zdynamo.client.api import operations
 from zdynamo.client.api.update import Pause
-from zdynamo.simulation.eventual.races import Races
+from zdynamo.simulation.eventual.races import RESULTS, RESULTS_AFTER_DELAY, ROUNDS, Racer, Races
 from zdynamo.simulation.eventual.workload import LATEST
 from zdynamo.testkit import simulate
 
@@ -31,6 +32,27 @@ def test_racing_calls_end_as_one_of_their_orders_would(seed):
 
     assert races.violations == []
     assert races.coverage["races of two successful calls"] > races.coverage["races"] / 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("requests_max", "has_excuses"), [(1, True), (1_000, False)])
+def test_a_low_request_limit_excuses_only_a_race_with_a_refused_write(monkeypatch, requests_max, has_excuses):
+    monkeypatch.setattr("zdynamo.simulation.eventual.races.LATE_RATIO", 0)
+    calls = (Racer.shorten, Racer.delete)
+    monkeypatch.setitem(RESULTS_AFTER_DELAY, calls, RESULTS[calls] + RESULTS_AFTER_DELAY[calls])
+    monkeypatch.setitem(RESULTS, calls, [])  # Every race of these calls now needs the exemption.
+    cluster = start()
+    cluster.simulation.limits = replace(cluster.simulation.limits, requests_max=requests_max)
+    for name in cluster.names:
+        cluster.stop(name)
+        cluster.start(name)
+    cluster.wait_until_ready()
+    races = Races(cluster.simulation, Random(0))
+
+    races.begin()
+    cluster.run_until(lambda: not any(races.scripts.finished(cluster.simulation)))
+
+    assert (len(races.violations) < 2 * ROUNDS) == has_excuses  # The races run in two buckets.
 
 
 def after(delay_ms, call):

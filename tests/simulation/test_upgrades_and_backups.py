@@ -4,6 +4,7 @@ from collections import Counter
 
 import pytest
 
+from zdynamo.protocol.levels import LOSSES_LEVEL, FeatureLevel
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
 # The omitted kinds start at the newest level.
@@ -71,3 +72,28 @@ def test_a_backup_that_omits_a_node_may_lack_no_write_unless_a_fault_destroyed_d
     done.begin_from_backup()
 
     assert "no-lost-write" in {violation.promise for violation in done.violations}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_finalized", [False, True])
+def test_a_backup_ignores_a_reported_loss_only_if_the_empty_start_preceded_the_finalization(is_finalized):
+    done = RUNS["eventual"](RunPlan(seed=3, nodes=3, faults=()), None)
+    simulation = done.simulation
+    simulation.bootstrap_level = FeatureLevel(LOSSES_LEVEL - 1, LOSSES_LEVEL - 1)
+    assert done.form()
+    if is_finalized:
+        done.upgrade.begin(within_ms=0)
+        simulation.run_until(lambda: not any(done.upgrade.finished(simulation)))
+    for name in "bc":
+        simulation.kill(name)
+        del simulation.disks[name]
+        simulation.start(name, "a")
+    simulation.run_until(
+        lambda: all("partitions.emptied" in simulation.nodes[name].node.losses.statistics() for name in "bc")
+    )
+
+    done.upgrade.begin(within_ms=0)
+    done.backup.begin_after(0)
+    simulation.run(30_000)
+
+    assert done.backup.made != is_finalized

@@ -52,6 +52,12 @@ class SimulatedBackup:
         self._checkpoints: dict[str, CheckpointStepped] = {}  # By node name.
         self.began_ms = self.ended_ms = 0  # All checkpoints were created within this interval.
         self.made = False
+        self._empty_start_levels: dict[str, int] = {}  # By node name.
+
+    def on_empty_start(self, name: str) -> None:
+        """Record the cluster's feature level. A loss that a node presumes at that level outlasts the upgrade."""
+        levels = (disk.kept.level.active for disk in self._simulation.disks.values() if disk.kept.cluster)
+        self._empty_start_levels[name] = min(levels, default=self._simulation.bootstrap_level.active)
 
     def begin_after(self, ms: int) -> None:
         """Schedule a backup of the current cluster to start in `ms` milliseconds."""
@@ -109,7 +115,7 @@ class SimulatedBackup:
         if response.is_forming:
             return
         self._participants = sorted(live_members(response), key=lambda node: node.name)
-        recovered = {each.id for each in self._participants if _is_recovered(self._simulation, each.name)}
+        recovered = {each.id for each in self._participants if self._is_recovered(each.name)}
         if not missing_members(response, recovered, min(rules.w for rules in _bucket_settings(self._simulation))):
             self._cluster = backed_up(id, response)
             self._request_all("hold")
@@ -158,13 +164,13 @@ class SimulatedBackup:
             self._waiting.remove(name)
             self.made = not self._waiting
 
-
-def _is_recovered(simulation: Simulation, name: str) -> bool:
-    if name not in simulation.nodes:
-        return False
-    node = simulation.nodes[name].node
-    is_upgraded = simulation.bootstrap_level.active < LOSSES_LEVEL  # [exemption: presumed-loss]
-    return has_all_data(node.counters if is_upgraded else node.counters | node.losses.statistics())
+    def _is_recovered(self, name: str) -> bool:
+        if name not in self._simulation.nodes:
+            return False
+        node = self._simulation.nodes[name].node
+        # [exemption: presumed-loss]
+        may_presume_loss = self._empty_start_levels.get(name, NEWEST_LEVEL) < LOSSES_LEVEL
+        return has_all_data(node.counters if may_presume_loss else node.counters | node.losses.statistics())
 
 
 def _bucket_settings(simulation: Simulation) -> tuple[Bucket, ...]:

@@ -254,6 +254,7 @@ class Run(ABC):
         return Random(self._random.getrandbits(64))
 
     def _make_disk(self, name: str) -> Disk:
+        self.backup.on_empty_start(name)
         store = SimulatedStore(f"made at {self.simulation.time_ms}")
         store.durability, store.watch = self.durability, partial(self._on_commit, name)
         return Disk(store)

@@ -18,7 +18,7 @@ from zdynamo.client.values import Value, encode_value, value_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import RequestError, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import ClientRequest, WriteRequest
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, Overloaded, WriteRequest
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.eventual.workload import LATEST
@@ -37,13 +37,21 @@ LATE_MS = 1_200  # Longer than a client waits before it retries a conditional wr
 class Racer(VirtualDriver):
     """A client that delays some first attempts of its writes. A key's value is the list of the users in a room."""
 
-    has_delayed = False
+    has_delayed = False  # This client, or an injected overload, has delayed a write.
+    _write_id = b""  # The request ID of the latest write.
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         for message in messages:
+            if isinstance(message, WriteRequest):
+                self._write_id = message.request
             is_late = isinstance(message, WriteRequest) and message.attempt == 1 and self._random.random() < LATE_RATIO
             self.has_delayed |= is_late
             self.simulation.at(self.simulation.time_ms + is_late * LATE_MS, super().send, address, [message])
+
+    def _answered(self, name: str, broken: int, answer: ClientAnswer) -> None:
+        if isinstance(answer, Overloaded) and answer.request == self._write_id:
+            self.has_delayed |= self.simulation.limits.requests_max < NodeLimits().requests_max
+        super()._answered(name, broken, answer)
 
     def join(self, bucket: str, key: bytes) -> Steps:
         return self._update(bucket, key, lambda users: [*(users or ()), "bob"])
@@ -117,7 +125,6 @@ class Races:
         self._random = random
         self._names = tuple(sorted(simulation.nodes))
         self._has_distant_sites = any(simulation.network.round_trips_ms.values())
-        self._is_overloaded = simulation.limits.requests_max < NodeLimits().requests_max
         self._racers: list[Racer] = []
         self._referee = VirtualDriver(simulation, self._names, random=random)
 
@@ -154,7 +161,7 @@ class Races:
         yield Pause(LATE_MS)
         state = self._state_of(value_of((yield from until_answered(make_get(key, bucket)))))
         expected = [each for chosen in product(*applied) for each in RESULTS[tuple(compress(calls, chosen))]]
-        is_delayed = any(racer.has_delayed for racer in racers) or self._has_distant_sites or self._is_overloaded
+        is_delayed = any(racer.has_delayed for racer in racers) or self._has_distant_sites
         if is_delayed and all(True in each for each in applied):
             expected += RESULTS_AFTER_DELAY.get(calls, [])
         self.coverage["races"] += 1
