@@ -5,6 +5,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from support.clusters import eventually
+from support.deadlines import SETUP_MS
+from zdynamo import Client
 from zdynamo.config.loading import config_of
 from zdynamo.config.options import Config
 from zdynamo.devtools.local_cluster import free_ports
@@ -45,10 +48,12 @@ def config(port: int, *keys: str, data: Path | None = None, **security: Any) -> 
 
 @contextmanager
 def running(node: Config) -> Iterator[str]:
-    """Run a node until the context exits, and yield its client address."""
+    """Run a node until the context exits, and yield its client address once it accepts data."""
     server = Server(node)
     server.start()
     try:
+        with Client(server.addresses.client, token=server.visitor_token, deadline_ms=SETUP_MS) as client:
+            eventually(lambda: not client.topology().is_forming)
         yield server.addresses.client
     finally:
         server.stop()
