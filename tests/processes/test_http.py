@@ -238,3 +238,14 @@ def test_a_gateway_without_a_reachable_node_returns_an_error_for_each_request(no
         wait_until(lambda: ask(f"http://127.0.0.1:{nodes.port(6)}/ping") is not None)
 
         assert ask(f"http://127.0.0.1:{nodes.port(6)}/kvstore/k") == 503
+
+
+def test_the_sidecar_serves_if_the_node_starts_without_standard_error(tmp_path: Path) -> None:
+    child = Child("a", free_ports(1), tmp_path)
+    child.program = ["sh", "-c", 'exec "$@" 2>&-', "sh", *child.program]
+
+    child.start(["--found", "--memory", HTTP])
+    try:
+        wait_until(lambda: ask(f"{child.http}/ping") == {"message": "pong"})
+    finally:
+        terminate(child)

@@ -154,6 +154,7 @@ def _has_output() -> bool:
             os.fstat(number)
         except OSError:
             os.open(os.devnull, os.O_RDWR)  # Allocates the lowest free descriptor, which is `number`.
+            os.set_inheritable(number, True)  # Child processes, such as gateways, need their standard streams too.
     if sys.stderr is None:  # Otherwise print(file=None) would write to standard output.
         sys.stderr = os.fdopen(2, "w", closefd=False)
     return sys.stdout is not None
