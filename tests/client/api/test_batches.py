@@ -93,6 +93,20 @@ def test_batch_contexts_are_matched_by_key_bytes(cluster):
         assert [put.context for put in node.data_requests()] == [b"c", b"d", b""]
 
 
+def test_batch_contexts_need_only_iteration_and_indexing(cluster):
+    class Contexts:
+        def __iter__(self):
+            return iter(["k"])
+
+        def __getitem__(self, key):
+            return b"c"
+
+    with ScriptedNode(cluster) as node, Client(node.address) as client:
+        client.put_many({"k": 1}, contexts=Contexts())
+
+        assert [put.context for put in node.data_requests()] == [b"c"]
+
+
 def test_a_duplicate_key_is_rejected_before_sending(cluster):
     with ScriptedNode(cluster) as node, Client(node.address) as client:
         with pytest.raises(ValueError, match="the dict contains the same key as str and as bytes"):

@@ -155,8 +155,6 @@ def check_context(context: bytes) -> bytes:
 
 def contexts_by_key(keys: Iterable[str | bytes], contexts: Mapping[Any, bytes] | None) -> dict[bytes, bytes]:
     """Index the contexts by encoded key. Raises: ValueError for a duplicate key or a context for an unknown key."""
-    if contexts and not isinstance(contexts, Mapping):
-        raise TypeError(f"contexts must be a dict of keys and contexts, not {type(contexts).__name__}")
     put, named = _by_bytes(keys, "the dict"), _by_bytes(contexts or (), "contexts")
     for key, given in named.items():
         if key not in put:
