@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 import sys
+from contextlib import suppress
 from typing import Annotated, NoReturn
 
 import typer
@@ -25,12 +26,13 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.outcomes import exit_if_unknown, exit_if_unknown_in
 from zdynamo.console import FAILED, NOT_FOUND, note, show_json, show_value
-from zdynamo.errors import ConditionFailed, Refused, SiblingsFound
+from zdynamo.errors import ConditionFailed, Refused, RequestError, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.json_size import HUGE_BYTES, check_stored_size
 from zdynamo.parsing.text import join_chunks, read_chunks
 
 INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
+FIND_OWNERS_MS = 100  # After this time, `delete` proceeds without the topology.
 
 FROM_INPUT = "-"  # As KEY, reads the keys from standard input.
 
@@ -96,7 +98,7 @@ def put(
 
     Example: zdynamo put greeting 'hello world'
 
-    Example: zdynamo put session/17 anna --ttl 30m --if-absent
+    Example: zdynamo put forecast/17 rain --ttl 30m --if-absent
 
     Example: zdynamo put cart '{"milk": 1}' --as-json
 
@@ -164,7 +166,7 @@ def get(
 
     Example: zdynamo get greeting --json
 
-    Example: zdynamo keys --prefix session/ | zdynamo get -
+    Example: zdynamo keys --prefix forecast/ | zdynamo get -
     """
     with connect(nodes, timeout_ms) as client:
         from zdynamo.cli.commands import many_keys
@@ -222,7 +224,7 @@ def delete(
 
     Example: zdynamo delete greeting
 
-    Example: zdynamo delete --prefix session/ --bucket web
+    Example: zdynamo delete --prefix forecast/ --bucket web
     """
     _check_selection(key, prefix, whole_bucket, context, if_version)
     _check_no_quorum(if_version, r or w, "-r, -w")
@@ -230,6 +232,8 @@ def delete(
         note("-r and -w are ignored with --prefix and --all: to apply them, pipe `zdynamo keys` to `zdynamo delete -`")
     read_context = _parse_context(context, "--context", "omit --context to delete unconditionally")
     with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):
+        with suppress(RequestError):  # The delete reports its own error.
+            client.topology(deadline_ms=FIND_OWNERS_MS)  # Only a key's first owner orders a delete and an update.
         if not key or key == FROM_INPUT:
             from zdynamo.cli.commands import many_keys
 
@@ -277,7 +281,7 @@ def touch(
     --context, the TTL is extended only if the replicas that respond have no later write. The exit code is 3 if the key
     has no value, has changed or is about to expire.
 
-    Example: zdynamo touch session/17 --ttl 30m
+    Example: zdynamo touch forecast/17 --ttl 30m
     """
     ttl_ms = parse_ttl_ms(ttl)
     read_context = _parse_context(context, "--context", "omit --context to touch the current value")
@@ -307,7 +311,7 @@ def expire(
     Outside a linearizable bucket, shortening or adding a TTL rewrites the value. A counter, set or map accepts
     only 0. The exit code is 3 if the key has no value.
 
-    Example: zdynamo expire session/17 --ttl 1m
+    Example: zdynamo expire forecast/17 --ttl 1m
     """
     ttl_ms = parse_ttl_ms(ttl) or 0
     with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):

@@ -1,0 +1,25 @@
+"""`zdynamo delete` finds the owners of its key first, but does not depend on that."""
+
+from support.cli import zdynamo
+from support.scripted_node import ScriptedCluster, ScriptedNode
+
+from zdynamo.cli.commands import kv
+from zdynamo.protocol.client import DescribeCluster
+
+
+def test_the_delete_is_sent_after_the_topology_has_arrived(monkeypatch):
+    monkeypatch.setattr(kv, "FIND_OWNERS_MS", 30_000)
+    with ScriptedNode(ScriptedCluster()) as node:
+        done = zdynamo("delete", "k", "--node", node.address)
+
+    assert done.returncode == 0
+    assert [delete.cluster for delete in node.data_requests()] == ["one"]  # Only the topology has this ID.
+
+
+def test_the_delete_succeeds_without_a_topology():
+    with ScriptedNode(ScriptedCluster()) as node:
+        node.holds = lambda request: isinstance(request, DescribeCluster)
+
+        done = zdynamo("delete", "k", "--node", node.address)
+
+    assert (done.returncode, done.stdout) == (0, b"OK, the key did not exist\n")
