@@ -291,3 +291,13 @@ def test_a_stale_replica_is_neither_served_nor_overwritten_without_space_to_quar
     assert (fetched.settled, fetched.record) == (False, b"")  # type: ignore[attr-defined]
     assert refused == Send("b", ReplicaRefused(9, "disk"))
     assert node.store.get(KEY) is not None
+
+
+@pytest.mark.parametrize("disk_space", ["little", "none"])
+def test_the_notice_and_the_refusal_name_the_remedy(disk_space: DiskSpace) -> None:
+    node = node_with(disk_space)
+
+    (refusal,) = responses(node.submit(put(1)))
+
+    assert isinstance(refusal, Refused) and "enlarge the disk" in refusal.reason
+    assert any("writes are refused: free space or enlarge the disk" in each for each in node.describe().notices)

@@ -173,7 +173,10 @@ def test_the_topology_reflects_the_current_view() -> None:
 def test_a_client_of_another_cluster_is_rejected_and_logged() -> None:
     effects = LoneNode().submit(DescribeCluster(request_id(1), "another"))
 
-    reason = f"this node is of cluster {CLUSTER}, but the request is for cluster another: check the address"
+    reason = (
+        f"this node is of cluster {CLUSTER}, but the request is for cluster another: check the address, "
+        "or restart the application if you have recreated the cluster"
+    )
     assert effects == [
         Reply(b"client", Refused(request_id(1), reason)),
         LogEvent("cluster.refused", {"reason": reason}, "warning"),

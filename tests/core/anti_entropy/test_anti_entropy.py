@@ -798,7 +798,8 @@ def test_a_repair_reports_an_unresponsive_owner() -> None:
         (Repair(request_id(1), "", -2), f"partition is -2: use 0 to {PARTITIONS - 1}"),
         (
             Repair(request_id(1), "another", ALL),
-            f"this node is of cluster {CLUSTER}, but the request is for cluster another: check the address",
+            f"this node is of cluster {CLUSTER}, but the request is for cluster another: check the address, "
+            "or restart the application if you have recreated the cluster",
         ),
         (
             Repair(request_id(1), "", ALL, 99),

@@ -43,7 +43,8 @@ REFUSALS = [
     (replace(DELETE, attempt=-1), "attempt is -1: use 1 to 1000000"),
     (
         replace(PUT, cluster="other"),
-        "this node is of cluster cluster-of-tests, but the request is for cluster other: check the address",
+        "this node is of cluster cluster-of-tests, but the request is for cluster other: check the address, "
+        "or restart the application if you have recreated the cluster",
     ),
     (replace(PUT, ttl_ms=-3), "ttl_ms is -3: use 1 to 3162240000000, 0 for never, or -1 for the bucket's expiry"),
     (

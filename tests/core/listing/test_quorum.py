@@ -630,7 +630,8 @@ REFUSALS = [
     ({"deadline_ms": 0}, "the deadline is 0 ms: use 1 to 1000"),
     (
         {"cluster": "other"},
-        "this node is of cluster cluster-of-tests, but the request is for cluster other: check the address",
+        "this node is of cluster cluster-of-tests, but the request is for cluster other: check the address, "
+        "or restart the application if you have recreated the cluster",
     ),
 ]
 

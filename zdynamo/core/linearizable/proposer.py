@@ -62,7 +62,7 @@ UNTRUSTED_CLOCK = (
     "expiry needs a confirmed clock, but this node has reached too few members: retry, or use another node"
 )
 DROPPED = "the bucket was dropped during the request: retry"
-NO_SPACE = f"the disk is full {DISK_FULL}: free disk space"
+NO_SPACE = f"the disk is full {DISK_FULL}: free disk space, or enlarge the disk"
 
 
 class Proposer(Service):

@@ -183,7 +183,10 @@ class Placement:
 
     def other_cluster(self, cluster: str) -> str:
         """Return the error message for a request addressed to another cluster."""
-        return f"{OTHER_CLUSTER}{self.view.cluster}, but the request is for cluster {cluster}: check the address"
+        return (
+            f"{OTHER_CLUSTER}{self.view.cluster}, but the request is for cluster {cluster}: check the address, "
+            "or restart the application if you have recreated the cluster"
+        )
 
 
 def _forming_reason(view: View) -> str:

@@ -95,7 +95,8 @@ class LayoutProgress(Service):
         if progress.lacks_space:
             required = self._space.required_bytes
             amount = f" until {required // 2**20 + 1} MiB are free" if required else ""
-            yield f"too little disk space to receive partitions{amount}: free space or enlarge the disk"
+            writes = "" if self._store.disk_space == "enough" else ", and writes are refused"
+            yield f"too little disk space to receive partitions{amount}{writes}: free space or enlarge the disk"
         if progress.is_stalled:
             seconds = self._limits.rollback_ms // 1000
             yield f"moving partitions made no progress for {seconds} s: check this node's log and its links"
