@@ -8,6 +8,7 @@ from typing import Any
 
 from zdynamo.console import FAILED, QUORUM_NOT_MET, USAGE, WrongUsage, one_line
 from zdynamo.errors import QuorumNotMet, Unreachable, ZdynamoError
+from zdynamo.system.permissions import access_remedy
 
 DATA_ARGUMENTS = {"key", "value"}  # Arguments that may start with a dash.
 PASSWORD_OPTION = re.compile(r"-a|--(pass|password|auth|token|user)\b")  # Of redis-cli, etcdctl and similar tools.
@@ -53,6 +54,8 @@ def describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
         return "out of memory: use smaller values, or give this command more memory", FAILED
     if isinstance(error, OSError):
         where = f"{error.filename}: " if error.filename else ""
+        if arguments[:1] == ["local"] and (remedy := access_remedy(str(error))):  # Its logs are in --data.
+            return f"{where}{error.strerror}: {remedy}", FAILED
         return f"{where}{error.strerror or one_line(error)}", FAILED
     place = traceback.extract_tb(error.__traceback__)[-1]
     where = f"{place.filename}:{place.lineno}"

@@ -28,6 +28,7 @@ from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.server.log import Log
 from zdynamo.system.durable import create_directory, sync_path, write_atomically
 from zdynamo.system.machine import directory_id
+from zdynamo.system.permissions import access_remedy
 
 LOCK = "lock"
 MEMBERSHIP = "membership.json"
@@ -40,13 +41,13 @@ T = TypeVar("T")
 
 
 def in_use(path: Path) -> bool:
-    """Return True if another user of the data directory holds its lock, or if the lock cannot be tested."""
+    """Return True if another user of the data directory holds its lock. Raise OSError if it cannot be tested."""
     if not (path / LOCK).exists():
         return False
     try:
         with FileLock(path / LOCK, timeout=0):
             return False
-    except (Timeout, OSError):
+    except Timeout:
         return True
 
 
@@ -67,9 +68,8 @@ class DataDirectory:
                 f"node.data: {path} is in use by another node: stop it or choose another directory"
             ) from None
         except OSError as error:
-            raise ConfigError(
-                f"node.data: {path} cannot be written ({error.strerror}): choose another directory"
-            ) from None
+            remedy = access_remedy(str(error)) or "choose another directory"
+            raise ConfigError(f"node.data: {path} cannot be written ({error.strerror}): {remedy}") from None
 
     @property
     def place(self) -> str:
@@ -129,7 +129,8 @@ class DataDirectory:
                 write_atomically(marker, msgspec.json.encode(header))
                 self._delete_rollback()
         except OSError as error:
-            raise StoreFailed(f"{self.path / MEMBERSHIP} cannot be written ({error.strerror}): {DISK_REMEDY}") from None
+            remedy = access_remedy(str(error)) or DISK_REMEDY
+            raise StoreFailed(f"{self.path / MEMBERSHIP} cannot be written ({error.strerror}): {remedy}") from None
         self._saved_level = level
 
     def close(self) -> None:
@@ -145,7 +146,7 @@ class DataDirectory:
         except (FileNotFoundError, NotADirectoryError):
             return None
         except OSError as error:
-            remedy = "check its permissions and the disk"
+            remedy = access_remedy(str(error)) or "check its permissions and the disk"
             raise ConfigError(f"node.data: {file} cannot be read ({error.strerror}): {remedy}") from None
         except (msgspec.DecodeError, ValueError) as error:
             remedy = (

@@ -19,6 +19,7 @@ from zdynamo.storage.logs import check_headers
 from zdynamo.storage.reads.row_cache import CAPACITY_BYTES, row_cache_bytes
 from zdynamo.system.durable import rename_durably
 from zdynamo.system.machine import machine_boot
+from zdynamo.system.permissions import access_remedy
 from zdynamo.system.processes import store_files_max
 
 WRITE_BUFFER_BYTES = 8 * 2**20
@@ -232,4 +233,5 @@ def _block_cache(capacity: int) -> Cache:
 
 
 def _unusable(folder: Path, reason: str) -> ConfigError:
-    return ConfigError(f"node.data: {folder} cannot be used ({reason}): fix the cause, or choose another directory")
+    remedy = access_remedy(reason) or "fix the cause, or choose another directory"
+    return ConfigError(f"node.data: {folder} cannot be used ({reason}): {remedy}")

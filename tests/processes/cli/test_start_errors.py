@@ -1,13 +1,17 @@
 """A failed start prints one line that names the option or path. The exit code is 1, or 2 for an invalid setting."""
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 from harness.cluster import kill, members_of, wait_until
+from support import secured
 from support.processes import Nodes, sees_all_alive, wait_for_exit
 
 from zdynamo import Client
-from zdynamo.devtools.local_cluster import Child
+from zdynamo.devtools.local_cluster import Child, free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -120,3 +124,24 @@ def test_records_without_an_identity_cannot_join_another_cluster(nodes: Nodes) -
         f"zdynamo: node.data: {first.data} contains records, but its membership.json is missing: "
         "restore that file, or use another directory"
     )
+
+
+@pytest.mark.parametrize(
+    ("command", "closed"),
+    [("start", "."), ("start", "membership.json"), ("start", "store/CURRENT"), ("start", "store"), ("local", "lock")],
+)
+def test_a_data_directory_without_permission_names_the_remedy(tmp_path: Path, command: str, closed: str) -> None:
+    data = tmp_path / "a"
+    with secured.running(secured.config(free_ports(1), data=data)):
+        pass
+    (data / closed).touch()
+    (data / closed).chmod(0)
+    unprivileged = [] if os.geteuid() else ["setpriv", "--bounding-set=-all", "--inh-caps=-all"]
+    flags = [f"--data={data if command == 'start' else tmp_path}", f"--port={free_ports(3)}"]
+
+    line = [*unprivileged, sys.executable, "-m", "zdynamo", command, *flags]
+    done = subprocess.run(line, capture_output=True, text=True, timeout=60, check=False)
+    (data / closed).chmod(0o700)
+
+    assert (done.returncode, done.stderr.count("\n")) == (1, 1)
+    assert f"chown -R {os.geteuid()} " in done.stderr
