@@ -17,7 +17,7 @@ ROCKSDB_REMEDY := install Python 3.11 to 3.14 for x86-64 or ARM64, run 'make cle
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture clean
+.PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture snapshots clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one. ARGS are options of `zdynamo local`.
 # Example: make run ARGS='--nodes 5 --redis-port 6380'
@@ -113,6 +113,10 @@ learn: $(INSTALLED)
 # Take the screenshots in docs/images, which needs Chromium.
 picture: $(INSTALLED)
 	PYTHONPATH=tools $(BIN)/python -m generate.pictures
+
+# Record the last release of tools/harness/releases.py in tests/compat/.
+snapshots: $(INSTALLED)
+	PYTHONPATH=tools $(BIN)/python -m generate.release
 
 clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis

@@ -3,10 +3,11 @@
 import re
 import subprocess
 import sys
-from pathlib import Path
+from collections import Counter
 
 import pytest
 from generate import interface, redis_interface
+from generate.snapshots import protected_facts
 from harness.releases import COMMITS
 from support.http_server import http_server
 from support.ipc_cluster import ipc_cluster
@@ -14,21 +15,9 @@ from support.redis_gateway import BUCKET_SETTINGS, redis_gateway
 
 from zdynamo.compat.names import FORMER_LOG_EVENTS
 
-SNAPSHOTS = Path(__file__).with_name("interface")
 SLOW_COMMANDS = "backup|bench|bucket drop|check-merge|compact|local|lock|restore|simulate"
 MESSAGE = re.compile(r"(redis message .*) -> \w+")
 BOUND = re.compile(r"(.* [<>]=) (\S+)")
-KEYS_ARGUMENT = r"Client\.keys position 0 "  # Its meanings are tested in test_shims.py.
-# The conflicts in docs/operations/upgrade-earlier.md. This table never grows.
-CONFLICTS = {
-    "0.1": [
-        KEYS_ARGUMENT,
-        r"^(json|http) .*explain.* \.replicas\[\]\.siblings\[\]",
-        r"^http .* id (list|many)$",
-        r"^http error 503 no_figures$",
-    ],
-    "0.2": [KEYS_ARGUMENT],
-}
 # These counts appear only for some seeds, and a seed's run is private (docs/reference/compatibility.md).
 # tests/simulation/test_upgrades_and_backups.py checks their names.
 SEED_DEPENDENT = r"^json simulate \.eventual\.upgrades "
@@ -64,8 +53,8 @@ def assert_nothing_is_lost(facts, *, skipping="$^"):
     broken = [
         f"{release}: {fact}"
         for release in COMMITS
-        for fact in missing_facts((SNAPSHOTS / f"{release}.txt").read_text().splitlines(), current)
-        if not any(re.search(pattern, fact) for pattern in (skipping, *CONFLICTS.get(release, ())))
+        for fact in missing_facts(protected_facts(release), current)
+        if not re.search(skipping, fact)
     ]
 
     assert not broken, "restore these, or add aliases (docs/reference/compatibility.md):\n" + "\n".join(broken)
@@ -95,6 +84,12 @@ def test_the_interface_of_a_cluster_of_processes_contains_the_interface_of_every
     generated = subprocess.run([sys.executable, interface.__file__], stdout=subprocess.PIPE, text=True, check=True)
 
     assert_nothing_is_lost(generated.stdout.splitlines(), skipping=SEED_DEPENDENT)
+
+
+def test_no_snapshot_repeats_a_fact_that_an_earlier_one_protects():
+    counts = Counter(fact for release in COMMITS for fact in protected_facts(release))
+
+    assert [fact for fact, count in counts.items() if count > 1] == []
 
 
 @pytest.mark.parametrize(

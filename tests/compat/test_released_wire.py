@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 import pytest
 from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6, wire_0_7
-from generate.wire import ROOTS
+from generate.wire import ROOTS, path_of
+from harness.releases import COMMITS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
 
 from zdynamo.protocol.levels import GROUPS_LEVEL, MESSAGE_LEVELS, NEWEST_LEVEL, FeatureLevel
@@ -168,6 +169,11 @@ def shape_of(node, version):
 
 def test_the_schema_of_every_earlier_feature_level_is_frozen():
     assert [release.level for release in RELEASES.values()][: NEWEST_LEVEL - 1] == list(range(1, NEWEST_LEVEL))
+
+
+def test_every_frozen_schema_is_checked():
+    """A release whose schema equals that of its predecessor has no file."""
+    assert list(RELEASES) == [version for version in COMMITS if path_of(version).exists()]
 
 
 @each_release

@@ -1,9 +1,5 @@
-"""Archive sample data written by a release in tests/compat/golden/. Run this once for each release.
+"""Archive sample data written by a release in tests/compat/golden/."""
 
-Example: PYTHONPATH=tools .venv/bin/python tools/generate/golden_data.py 0.3
-"""
-
-import argparse
 import os
 import subprocess
 import tarfile
@@ -11,7 +7,7 @@ import tempfile
 from pathlib import Path
 
 from harness import sample_data
-from harness.releases import COMMITS, ROOT, build_release
+from harness.releases import ROOT, Release, build_release
 
 GOLDEN = ROOT / "tests" / "compat" / "golden"
 
@@ -28,18 +24,12 @@ def without_local_details(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
     return None if Path(entry.name).name.startswith("LOG") else entry
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("version", choices=COMMITS)
-    version = parser.parse_args().version
-    target = GOLDEN / f"{version}.tar.xz"
-    if target.exists():
-        parser.error(f"{target} exists: the data of a release is never regenerated")
+def path_of(version: str) -> Path:
+    return GOLDEN / f"{version}.tar.xz"
+
+
+def record(release: Release) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        write_sample_data(version, Path(directory))
-        with tarfile.open(target, "w:xz") as archive:
+        write_sample_data(release.version, Path(directory))
+        with tarfile.open(path_of(release.version), "x:xz") as archive:
             archive.add(directory, ".", filter=without_local_details)
-
-
-if __name__ == "__main__":
-    main()

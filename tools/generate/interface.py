@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Print the public interface of zdynamo for compatibility tests, one fact (a name, flag or field) per line.
 
-    tools/generate/interface.py                                             # this checkout
-    tools/generate/interface.py --release 0.3 > tests/compat/interface/0.3.txt
+    tools/generate/interface.py                # this checkout
+    tools/generate/interface.py --release 0.3  # all facts of a release
 
 Facts come from introspection and from a three-node cluster on loopback. The script runs under the interpreter of each
 release, so it must work with all of them.

@@ -1,12 +1,9 @@
-"""Freeze the messages and records of a release in tests/compat/. Run this once for each release.
-
-Example: PYTHONPATH=tools .venv/bin/python tools/generate/wire.py 0.3
+"""Freeze the messages and records of a release in tests/compat/.
 
 `wire_0_3.py` defines the structures without their methods. `wire_0_3.json` has one value of each, as the release
 encodes it, with no field at its default.
 """
 
-import argparse
 import json
 import os
 import subprocess
@@ -15,7 +12,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from harness.releases import COMMITS, ROOT, build_release
+from harness.releases import COMMITS, ROOT, Release
 from msgspec import NODEFAULT, inspect, msgpack
 
 from zdynamo.core.records.record import Record
@@ -127,22 +124,24 @@ def freeze(version: str) -> None:
     unions = [f"{name} = {members}" for name, members in zip(UNIONS, names, strict=False)]
     sources = [source for _, source in schema.classes.values()]
     examples = {name: msgpack.encode(example(kind, count(2))).hex() for name, (kind, _) in schema.classes.items()}
-    with target.open("x") as file:
-        file.write("\n\n".join([HEADER.format(version), *sources, *unions]))
+    target.write_text("\n\n".join([HEADER.format(version), *sources, *unions]))
     target.with_suffix(".json").write_text(json.dumps(examples, indent=1) + "\n")
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("version", choices=COMMITS)
-    version = parser.parse_args().version
-    target = path_of(version)
-    if target.exists():
-        parser.error(f"{target} exists: the schema of a release is never regenerated")
-    program = [str(build_release(version).python), "-c", f"from generate.wire import freeze; freeze({version!r})"]
+def contents_of(schema: Path) -> tuple[str, str]:
+    """Return a frozen schema without the line that names its release, and its encoded values."""
+    return schema.read_text().partition("\n")[2], schema.with_suffix(".json").read_text()
+
+
+def record(release: Release) -> None:
+    """Freeze the schema of the newest release, unless it equals the last frozen one."""
+    target = path_of(release.version)
+    earlier = [path for path in map(path_of, COMMITS) if path != target and path.exists()]
+    program = [str(release.python), "-c", f"from generate.wire import freeze; freeze({release.version!r})"]
     subprocess.run(program, env=os.environ | {"PYTHONPATH": str(ROOT / "tools")}, check=True)
     subprocess.run([sys.executable, "-m", "ruff", "format", "--quiet", target], check=True)
-
-
-if __name__ == "__main__":
-    main()
+    if contents_of(target) == contents_of(earlier[-1]):
+        target.unlink()
+        target.with_suffix(".json").unlink()
+    else:
+        print(f"the schema has changed: add {target.stem} to RELEASES in tests/compat/test_released_wire.py")

@@ -19,7 +19,9 @@ COMMITS = {
     "0.5": "5ea4a34",
     "0.6": "f73e7ad",
     "0.7": "625ac0e",
+    "0.8": "31040b1",
 }
+PREVIOUS = list(COMMITS)[-1]  # The release before the version of this checkout.
 CACHE_VARIABLE = "TEST_ZDYNAMO_RELEASES"  # Nodes refuse unknown variables that start with ZDYNAMO_.
 
 # `python -m` and `python -c` put the working directory first on sys.path, where the checkout would shadow the release.
@@ -100,7 +102,8 @@ def _install(release: Release) -> None:
     venv = release.python.parents[1]
     _run(sys.executable, "-m", "venv", "--without-pip", venv)
     pip = (sys.executable, "-m", "pip", "--python", release.python, "--disable-pip-version-check")
-    _run(*pip, "install", "-c", release.source / "constraints.txt", release.source, "pytest", "hypothesis")
+    install = (*pip, "install", "--no-compile")  # Most modules are never imported.
+    _run(*install, "-c", release.source / "constraints.txt", release.source, "pytest", "hypothesis")
     packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(venv)}))
     (packages / "installed_release.py").write_text(IMPORT_HOOK)
     (packages / "installed_release.pth").write_text("import installed_release\n")

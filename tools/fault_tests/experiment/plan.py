@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
+from harness.releases import COMMITS, PREVIOUS
 from msgspec import Meta, Struct, field
 
 from fault_tests.faults import disks, links, processes
@@ -16,6 +17,7 @@ from zdynamo.console import WrongUsage
 from zdynamo.protocol.cluster import Consistency
 
 FOLDER = Path(__file__).parents[3] / "configs" / "chaos"
+UPGRADABLE = list(COMMITS)[1:]  # Release 0.1 has no rolling upgrade.
 KINDS: dict[str, type[Fault]] = {
     "kill": processes.Kill,
     "restart": processes.Restart,
@@ -185,8 +187,8 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     joining: Annotated[int, Meta(ge=0)] = 0  # Number of nodes that join, and that leave, in each step.
     steady_rounds: Annotated[int, Meta(ge=0)] = 0  # Additional rounds of faults after each join and each leave.
     backs_up: bool = False  # Back up in each step, and restore the last backup at the end.
-    # Start with this release and a cluster key, and upgrade under load.
-    upgrade_from: Literal["0.2", "0.3", "0.4", "0.5", "0.6", "0.7"] | None = None
+    # Start with this release and a cluster key, and upgrade under load. "previous" names the last release.
+    upgrade_from: str | None = None
     old_clients: bool = False  # Python clients of that release also run, until the end.
     converts: bool = False  # After the upgrade, convert to neighbour placement under load.
     # After the steps, inject each kind of fault once, and then random ones until `seconds` have passed. These faults
@@ -213,6 +215,10 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     node: dict[str, dict[str, Setting]] = {}  # settings of all nodes, as in zdynamo.toml
     after_upgrade: dict[str, dict[str, Setting]] = {}  # further settings, applied in a second rolling restart
     faults: dict[str, dict[str, Any]] = {}  # kind to its settings
+
+    def __post_init__(self) -> None:
+        if self.upgrade_from == "previous":
+            self.upgrade_from = PREVIOUS
 
     @property
     def has_sidecars(self) -> bool:
@@ -322,6 +328,8 @@ def _check_sequential(plan: Plan) -> None:
 
 
 def _check_prerequisites(plan: Plan) -> None:
+    if plan.upgrade_from not in (None, *UPGRADABLE):
+        raise PlanError(f'upgrade_from is "{plan.upgrade_from}": use "previous", or one of {", ".join(UPGRADABLE)}')
     for name in ("backs_up", "upgrade_from", "soaks"):
         if getattr(plan, name) and plan.memory:
             raise PlanError(f"{name} requires RocksDB: set memory = false")
