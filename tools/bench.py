@@ -27,6 +27,7 @@ Run a benchmark. Use an otherwise idle machine.
   double        failed requests and lost writes while a cluster doubles
   availability  failed requests and tail latency while a node has failed, compared with etcd
   web-sessions  failed pages, logouts and latency of web frameworks while nodes fail, compared with Redis
+  web-outages   latency and recovery of web frameworks while their store is unavailable, compared with Redis
   sites         latency from each of three sites compared with etcd, and the time to refill a distant node
   linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
@@ -53,7 +54,7 @@ MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "work.counts", "work.calls",
     "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions",
     "open_loop.service_level", "open_loop.overload", "balance", "scale", "cluster_size.capacity",
-    "cluster_size.double", "failures.availability", "failures.web_sessions", "wide_area.sites",
+    "cluster_size.double", "failures.availability", "failures.web_sessions", "failures.web_outages", "wide_area.sites",
     "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
     "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",

@@ -32,6 +32,18 @@ def test_every_recipe_keeps_its_sessions_during_each_kind_of_fault(few_partition
     assert sum(verdict.races for verdict in result.recipes.values()) > 0
 
 
+@needs_hosts
+@pytest.mark.release
+@pytest.mark.timeout(600)
+def test_sessions_and_workers_survive_an_outage_of_all_nodes(few_partitions):
+    options = web.Options(recipes=["flask", "fastapi"], outages=["all-killed"], outage_seconds=7, workers=1, short=True)
+
+    result = web.run(options)
+
+    assert result.problems == []
+    assert list(result.outages) == ["flask", "fastapi"]
+
+
 def test_a_user_notices_a_logout_during_an_outage_that_is_longer_than_a_visit():
     pages = []
     timeline = Timeline(end_s=0.0)

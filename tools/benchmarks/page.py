@@ -12,7 +12,7 @@ from msgspec.structs import astuple
 from peers import BASELINE, FSYNC, MEMORY, Comparison, Row, parse_row
 
 from benchmarks.consensus import linearizable as consensus
-from benchmarks.failures import web_sessions
+from benchmarks.failures import web_outages, web_sessions
 from benchmarks.failures.availability import SETTLING_SECONDS, FailureTable
 from benchmarks.failures.clusters import SLOW_MS
 from benchmarks.failures.load import DEADLINE_SECONDS
@@ -143,7 +143,7 @@ DURABILITY = {
 }
 EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync."""
 CHAPTERS = {  # The sections of each chapter, in the order of the page.
-    "Failures": ("availability", "web", "linearizable-faults", "detection"),
+    "Failures": ("availability", "web", "web-outages", "linearizable-faults", "detection"),
     "Throughput": (
         "peers", "gets", "everyday", "linearizable", "batching", "ranges", "watch", "counters", "engines",
         "workloads", "sizes", "capacity-model", "capacity",
@@ -174,6 +174,7 @@ class Section(Struct, omit_defaults=True):
     idle_connections: IdleResult | None = None
     availability: FailureTable | None = None
     web: web_sessions.Comparison | None = None
+    outages: web_outages.Comparison | None = None
     sites: SiteLatencies | None = None
     service_level: ServiceLevelResult | None = None
     overload: OverloadResult | None = None
@@ -196,7 +197,7 @@ class Section(Struct, omit_defaults=True):
     def is_valid(self) -> bool:
         comparison = self.comparison or self.linearizable or self.watch or self.idle_connections
         clients = self.availability or self.sentinel or self.web or self.service_level or self.overload
-        result = comparison or clients or self.sites or self.volume or self.redis_import
+        result = comparison or clients or self.outages or self.sites or self.volume or self.redis_import
         if result:
             return result.holds
         cells = ((column, cell) for row in self.figures.values() for column, cell in row.items())
@@ -259,6 +260,8 @@ def _render(name: str, sections: dict[str, Section], folder: Path) -> Iterator[s
         yield from _availability([run.availability for run in section.runs if run.availability])
     elif section.web:
         yield from _web(section.web)
+    elif section.outages:
+        yield from web_outages.render(section.outages)
     elif section.sites:
         yield from _sites(section.sites)
     elif section.service_level:

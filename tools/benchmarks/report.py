@@ -12,6 +12,7 @@ has changed.
     tools/bench.py report --only availability --rounds 1  as root; a round takes about four minutes
     tools/bench.py report --only service-level overload   beside the latest release, unless --baseline is passed
     tools/bench.py report --only web                      as root; takes about 20 minutes
+    tools/bench.py report --only web-outages --rounds 1   as root, with django-redis; about five minutes
     tools/bench.py report --render                        measure nothing
     tools/bench.py report --render --peers-json FILE      use the saved output of tools/peers.py --json
 """
@@ -35,7 +36,7 @@ from msgspec.structs import replace
 
 import zdynamo
 from benchmarks.consensus import linearizable
-from benchmarks.failures import availability, web_sessions
+from benchmarks.failures import availability, web_outages, web_sessions
 from benchmarks.open_loop import overload, service_level
 from benchmarks.page import GENERATED, SECTIONS, Section, write_page
 from benchmarks.redis_gateway import (
@@ -73,6 +74,7 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("volume", "etcd", "etcd"),
     ("sentinel", "redis", "redis-server"),
     ("web", "redis", "redis-server"),
+    ("web-outages", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
     ("import", "redis", "redis-server"),
 ]
@@ -86,6 +88,8 @@ REQUIREMENTS = [  # The section, and a function that returns the reason why it c
     ("sentinel", writers.why_missing),
     ("web", why_unavailable),
     ("web", writers.why_missing),
+    ("web-outages", why_unavailable),
+    ("web-outages", web_outages.why_missing),
 ]
 
 
@@ -230,6 +234,9 @@ def _measure_comparison(name: str, options: Options, environment: str) -> Sectio
     if name == "web":
         pages = web_sessions.run(web_sessions.Options(rounds=options.rounds, redis=redis))
         return Section(environment, options.rounds, seconds=0.0, web=pages)
+    if name == "web-outages":
+        outages = web_outages.run(web_outages.Options(rounds=options.rounds, redis=redis))
+        return Section(environment, options.rounds, seconds=0.0, outages=outages)
     if name == "redis":
         rates = redis_benchmark.run(
             redis_benchmark.Options(seconds=options.seconds, rounds=options.rounds, redis=redis)

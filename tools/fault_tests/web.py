@@ -11,6 +11,12 @@ page, an unwanted or undone logout, or a lost save.
     tools/chaos.py web --recipes flask --key       12 faults, in about two minutes
     tools/chaos.py web --short --rate 5 --recipes django flask fastapi django-redis flask-redis express
     tools/chaos.py web --recipes django-redis --manual 0.7     fails, because it names one gateway
+
+With --outages, the cluster loses its majority instead, under a light, fixed load on synchronous workers. From 15 s into
+an outage, the median page must take under 50 ms without a store, and under 500 ms with ten cache calls. No worker may
+be killed and no user logged out, and pages must work within 2 s of the cluster's recovery.
+
+    tools/chaos.py web --recipes django flask fastapi --outages two-killed two-frozen all-killed all-unreachable
 """
 
 import itertools
@@ -29,10 +35,29 @@ from harness.output import show_rows
 from harness.releases import COMMITS
 from harness.runner import CheckedResult, non_negative
 from msgspec import Struct
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 
+from fault_tests.browsing.outages import (
+    COLUMNS as OUTAGE_COLUMNS,
+)
+from fault_tests.browsing.outages import (
+    OUTAGES,
+    Outage,
+    OutageExperiment,
+    Verdicts,
+    plan_sites,
+    tabulate,
+)
 from fault_tests.browsing.recipes import Name, Recipe, read_recipe
-from fault_tests.browsing.stores import NAMES, Fault, Store, find_busiest_gateway, injected, running_nodes
+from fault_tests.browsing.stores import (
+    NAMES,
+    RECOVERY_SECONDS,
+    Fault,
+    Store,
+    find_busiest_gateway,
+    injected,
+    running_nodes,
+)
 from fault_tests.browsing.users import Timeline, User
 from fault_tests.browsing.verdict import Page, Verdict, judge
 from fault_tests.browsing.web_servers import web_server
@@ -42,8 +67,13 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 PAGES_PER_USER_S = 2
 HEALTHY_SECONDS = 2.0  # The users continue for this long after the last recovery.
 REST_SECONDS = 3.5  # Between faults. It exceeds `redis.timeout_ms`, so errors count towards their fault.
-RECOVERY_SECONDS = 90.0  # The run fails if the servers are not healthy this long after a fault.
 COLUMNS = ("Pages", "Failed pages", "Unwanted logouts", "Undone logouts", "Lost saves", "p50", "p99", "p99.9", "Max")
+FORCE_FAIL_FAST = """
+from zdynamo.web.outages import Outage
+
+assert callable(Outage.is_active)  # After a rename, the assignment would have no effect.
+Outage.is_active = lambda self, now_ms: True
+"""
 
 
 class Options(Struct, kw_only=True):
@@ -59,10 +89,15 @@ class Options(Struct, kw_only=True):
     ] = 300.0
     short: Annotated[bool, "inject each fault once, at the busiest gateway, and check no latency"] = False
     keep: Annotated[Path | None, "keep the logs, the data and each recipe's pages in this directory"] = None
+    sync: Annotated[bool, "give gunicorn synchronous workers instead of threads, as --outages does"] = False
+    force_fail_fast: Annotated[bool, "make the stores on the Python client always behave as in an outage"] = False
+    outages: Annotated[Sequence[Outage], "lasting outages to inject, in place of --faults, --seconds and --rate"] = ()
+    outage_seconds: Annotated[float, "duration of each outage"] = 25.0
 
 
 class Result(CheckedResult):
     recipes: dict[str, Verdict]
+    outages: Verdicts = {}
 
 
 class Experiment:
@@ -103,7 +138,8 @@ class Experiment:
         return Result(verdicts, problems=problems)
 
     def _web_server(self, recipe: Recipe, directory: str, *, workers: int) -> AbstractContextManager[int]:
-        return web_server(recipe, self._folder / directory, self._store.environment, workers=workers)
+        folder = self._folder / directory
+        return web_server(recipe, folder, self._store.environment, workers=workers, is_sync=self._options.sync)
 
     def _start_users(self, recipe: Recipe, port: int) -> Iterator[Future[None]]:
         rate = self._options.rate
@@ -120,7 +156,7 @@ class Experiment:
             note(f"fault {number} at {self._timeline.elapsed_s():.1f} s, after {pages:,} pages: {fault} {victim}")
             starting = self._recipes if fault != self._timeline.fault else ()
             self._timeline.fault = fault
-            with injected(fault, victim, self._store, self._hosts):
+            with injected(fault, [victim], self._store, self._hosts):
                 visits = [self._threads.submit(self._visit_new_worker, recipe, number) for recipe in starting]
                 time.sleep(self._options.seconds)
                 wait(visits)  # Otherwise, a slow start could miss the fault.
@@ -149,6 +185,12 @@ class Experiment:
 
 def run(options: Options) -> Result:
     recipes = [read_recipe(name, options.manual) for name in dict.fromkeys(options.recipes)]
+    if options.force_fail_fast:
+        recipes = [replace(each, code=each.code + FORCE_FAIL_FAST) if each.is_native else each for each in recipes]
+    return _run_outages(options, recipes) if options.outages else _run_faults(options, recipes)
+
+
+def _run_faults(options: Options, recipes: Sequence[Recipe]) -> Result:
     if "express" in options.recipes and (reason := why_missing()):
         raise WrongUsage(reason)
     with (
@@ -162,7 +204,36 @@ def run(options: Options) -> Result:
         return experiment.run(itertools.product(options.faults, NAMES))
 
 
+def _run_outages(options: Options, recipes: Sequence[Recipe]) -> Result:
+    sites = plan_sites(recipes)
+    with (
+        Hosts(NAMES) as hosts,
+        run_folder("web", options.keep) as folder,
+        running_nodes(hosts, folder, recipes, has_key=options.key) as nodes,
+    ):
+        experiment = OutageExperiment(
+            sites=sites,
+            store=nodes,
+            hosts=hosts,
+            folder=folder,
+            seconds=options.outage_seconds,
+            workers=options.workers,
+            is_timed=not options.short,
+        )
+        verdicts = experiment.run({outage: OUTAGES[outage] for outage in options.outages})
+    problems = [
+        f"{site}: {problem} (outage: {outage})"
+        for site, outages in verdicts.items()
+        for outage, verdict in outages.items()
+        for problem in verdict.problems
+    ]
+    return Result(recipes={}, outages=verdicts, problems=problems)
+
+
 def show(result: Result) -> None:
+    if result.outages:
+        print("Times are in milliseconds. The first three are medians of the late pages of an outage.")
+        show_rows([column.upper() for column in OUTAGE_COLUMNS], tabulate([result.outages]))
     for name, verdict in result.recipes.items():
         print(f"{name}: {verdict.races} logouts raced a save. Latencies are in milliseconds.")
         rows = [(fault, *astuple(figures)) for fault, figures in (verdict.by_fault | {"total": verdict.total}).items()]

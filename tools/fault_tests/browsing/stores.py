@@ -16,6 +16,8 @@ from harness.hosts import LOCAL, Hosts, Link
 from harness.redis_connection import RedisConnection, RedisError
 
 from fault_tests.browsing.recipes import Recipe
+from zdynamo import Client
+from zdynamo.errors import RequestError
 from zdynamo.security.keys import read_keys, write_key
 from zdynamo.security.tokens import ALL, Grant, token_for
 
@@ -25,6 +27,8 @@ NAMES = ("a", "b", "c")
 DOCUMENTED_PORTS = {"a": 6380, "b": 6381, "c": 6382}  # The recipes list these loopback ports.
 REDIS_BUCKETS = ("redis0", "redis1")
 PROBE_SECONDS = 2.0
+WRITE_PROBE_MS = 300  # Short, so that the client's backoff does not delay the measured recovery.
+RECOVERY_SECONDS = 90.0  # The run fails if the servers are not healthy this long after a fault.
 
 
 class Store(Protocol):
@@ -48,8 +52,9 @@ class Store(Protocol):
 class Nodes:
     """Implements `Store`. Each server is a node with its Redis gateway."""
 
-    def __init__(self, cluster: KillableCluster, token: str) -> None:
+    def __init__(self, cluster: KillableCluster, flags: Sequence[str], token: str) -> None:
         self._cluster = cluster
+        self._flags = flags
         self._children = {child.name: child for child in cluster.children}
         self._token = token
         self.environment = {
@@ -68,13 +73,24 @@ class Nodes:
         self.processes(name)[0].terminate()
 
     def start(self, name: str) -> None:
-        kill(self._children[name])  # Reaps the process.
-        self._cluster.restart(self._children[name])
+        child = self._children[name]
+        kill(child)  # Reaps the process.
+        if any(other.ended is None for other in self._cluster.children):
+            self._cluster.restart(child)
+        else:  # No node can be its seed.
+            child.start([f"--data={child.data}", *self._flags])
 
     def is_healthy(self) -> bool:
         if not all(self._query(name, "PING") and self._query(name, "EXISTS key") == 0 for name in NAMES):
             return False
         return all(states_at(child) == dict.fromkeys(NAMES, "alive") for child in self._cluster.children)
+
+    def is_writable(self) -> bool:
+        """Return True if a new client can write to a linearizable bucket."""
+        with suppress(RequestError), Client(self._cluster.addresses, deadline_ms=WRITE_PROBE_MS) as client:
+            client.put("probe", b"", bucket=REDIS_BUCKETS[0])
+            return True
+        return False
 
     def _query(self, name: str, command: str) -> object:
         """Return the reply of a gateway, or None after any failure."""
@@ -108,7 +124,7 @@ def running_nodes(hosts: Hosts, folder: Path, recipes: Sequence[Recipe], *, has_
             if has_key:
                 child.environment["ZDYNAMO_SECURITY_KEYS"] = str(key_file)
         cluster.start_and_open()
-        nodes = Nodes(cluster, site_token)
+        nodes = Nodes(cluster, flags, site_token)
         wait_until(nodes.is_healthy)
         for command in commands:
             run_zdynamo(*command, f"--node={cluster.addresses[0]}")
@@ -130,11 +146,12 @@ def find_busiest_gateway(hosts: Hosts) -> str:
 
 
 @contextmanager
-def injected(fault: Fault, victim: str, store: Store, hosts: Hosts) -> Iterator[None]:
-    """Fail a server for the duration of the block. Raises: ClusterFailed."""
-    processes = store.processes(victim)
+def injected(fault: Fault, victims: Sequence[str], store: Store, hosts: Hosts) -> Iterator[None]:
+    """Fail servers for the duration of the block. Raises: ClusterFailed."""
+    processes = [process for victim in victims for process in store.processes(victim)]
     if fault in ("isolate", "unreachable"):
-        hosts.impair(hosts.links_of(victim, Link(loss=1), clients=fault == "unreachable"))
+        cuts = [hosts.links_of(victim, Link(loss=1), clients=fault == "unreachable") for victim in victims]
+        hosts.impair({ends: link for cut in cuts for ends, link in cut.items()})
         yield
         hosts.heal()
     elif fault == "freeze":
@@ -147,10 +164,12 @@ def injected(fault: Fault, victim: str, store: Store, hosts: Hosts) -> Iterator[
         if fault == "kill":
             signal_all(processes, signal.SIGKILL)
         else:
-            store.stop(victim)
+            for victim in victims:
+                store.stop(victim)
         yield
         wait_until(lambda: all(map(_has_exited, processes)))
-        store.start(victim)
+        for victim in victims:
+            store.start(victim)
 
 
 def _has_exited(process: psutil.Process) -> bool:

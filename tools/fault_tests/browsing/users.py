@@ -121,7 +121,7 @@ class User:
     def _open(self, visitor: str, action: Action, cookies: Cookies, due_s: float, item: str = "") -> Page:
         page = Page(visitor=visitor, action=action, item=item, due_s=due_s)
         first_fault = self._timeline.fault
-        page.status, body = _fetch(self._port, f"/{action}/{item or visitor}", cookies)
+        page.status, body = fetch(self._port, f"/{action}/{item or visitor}", cookies)
         page.latency_ms = round(1000 * (self._timeline.elapsed_s() - due_s), 2)
         fault = self._timeline.fault if page.status else first_fault  # A page that hangs outlasts its fault.
         page.fault = fault if due_s < self._timeline.recovered_s else HEALTHY
@@ -133,9 +133,9 @@ class User:
         return page
 
 
-def _fetch(port: int, path: str, cookies: Cookies) -> tuple[int, bytes]:
+def fetch(port: int, path: str, cookies: Cookies) -> tuple[int, bytes]:
     """Request a page once, and update `cookies`. Return its status, or zero after a network error, and its body."""
-    header = "; ".join(f"{name}={value}" for name, value in cookies.items())
+    header = "; ".join(f"{name}={value}" for name, value in cookies.copy().items())  # Pages can overlap.
     try:
         with closing(HTTPConnection(HOST, port, timeout=PAGE_SECONDS)) as connection:
             connection.request("GET", path, headers={"Cookie": header})
@@ -144,7 +144,7 @@ def _fetch(port: int, path: str, cookies: Cookies) -> tuple[int, bytes]:
                 for name, cookie in SimpleCookie(line).items():
                     cookies[name] = cookie.coded_value
                     if "1970" in cookie["expires"]:  # Each framework deletes a cookie with this date.
-                        del cookies[name]
+                        cookies.pop(name, None)
             return response.status, response.read()
     except (OSError, HTTPException):
         return 0, b""

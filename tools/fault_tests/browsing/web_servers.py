@@ -17,27 +17,31 @@ from fault_tests.browsing.recipes import Recipe
 from fault_tests.browsing.sites.shop import READY
 from zdynamo.devtools.local_cluster import HOST, ClusterFailed, free_ports
 
-THREADS = 8  # In each worker of gunicorn.
+THREADS = 8  # In each worker of gunicorn, unless it is synchronous.
+SYNC_TIMEOUT_SECONDS = 20  # gunicorn then kills a blocked worker. Its default of 30 s is longer than an outage.
 START_SECONDS = 60.0
 
 
 @contextmanager
-def web_server(recipe: Recipe, folder: Path, environment: Mapping[str, str], *, workers: int) -> Iterator[int]:
+def web_server(
+    recipe: Recipe, folder: Path, environment: Mapping[str, str], *, workers: int, is_sync: bool = False
+) -> Iterator[int]:
     """Start a server in the new directory `folder`. Yield its port once all workers run. Raises: ClusterFailed."""
     _write_recipe(recipe, folder)
     port = free_ports(1)
     log = folder / "log"
-    variables = {**os.environ, **environment, "PYTHONPATH": str(ROOT / "tools"), "SESSION_SECRET": "test"}
+    variables = {**os.environ, **environment, "SESSION_SECRET": "test"}
+    variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(ROOT / "tools"), os.environ.get("PYTHONPATH")]))
     variables["XDG_RUNTIME_DIR"] = str(folder.absolute())  # For gunicorn's control socket.
     with log.open("wb") as output:
         process = subprocess.Popen(
-            _command(recipe.framework, port, workers), cwd=folder, env=variables, stdin=subprocess.DEVNULL,
-            stdout=output, stderr=output, process_group=0,
+            _command(recipe.framework, port, workers, is_sync=is_sync), cwd=folder, env=variables,
+            stdin=subprocess.DEVNULL, stdout=output, stderr=output, process_group=0,
         )  # fmt: skip
 
     def is_ready() -> bool:
         with socket.socket() as probe:
-            return log.read_text().count(READY) >= workers and probe.connect_ex((HOST, port)) == 0
+            return count_started_workers(folder) >= workers and probe.connect_ex((HOST, port)) == 0
 
     try:
         with suppress(ClusterFailed):
@@ -51,6 +55,11 @@ def web_server(recipe: Recipe, folder: Path, environment: Mapping[str, str], *, 
         process.wait()
 
 
+def count_started_workers(folder: Path) -> int:
+    """Count the workers of the server in `folder`, including those that it has replaced."""
+    return (folder / "log").read_bytes().count(READY.encode())
+
+
 def _write_recipe(recipe: Recipe, folder: Path) -> None:
     folder.mkdir()
     if recipe.framework == "Express":
@@ -60,11 +69,13 @@ def _write_recipe(recipe: Recipe, folder: Path) -> None:
         (folder / "recipe.py").write_text(recipe.code)
 
 
-def _command(framework: str, port: int, workers: int) -> list[str]:
+def _command(framework: str, port: int, workers: int, *, is_sync: bool) -> list[str]:
     if framework == "Express":
         return ["node", str(Path(__file__).parent / "sites" / "express_site.mjs"), str(port), str(workers)]
     if framework == "FastAPI":
         server = ["uvicorn", f"--host={HOST}", f"--port={port}", "--no-access-log"]
+    elif is_sync:
+        server = ["gunicorn", f"--bind={HOST}:{port}", f"--timeout={SYNC_TIMEOUT_SECONDS}"]
     else:
         server = ["gunicorn", f"--bind={HOST}:{port}", f"--threads={THREADS}"]
     return [sys.executable, "-m", *server, f"--workers={workers}", f"{__package__}.sites.{framework.lower()}_site:app"]

@@ -1,4 +1,4 @@
-"""The shop on Django. Every page also uses the cache."""
+"""The shop on Django. Every page of a visit also uses the cache. The pages for outages use at most one store."""
 
 import random
 import time
@@ -14,6 +14,7 @@ from fault_tests.browsing.sites.shop import RACE_SECONDS, READY, serve
 
 OFFERS = 20
 OFFER_SECONDS = 10
+FRAGMENTS = 5  # The cache page makes two calls for each.
 
 
 def page(request: HttpRequest, action: str, name: str) -> JsonResponse:
@@ -28,6 +29,22 @@ def page(request: HttpRequest, action: str, name: str) -> JsonResponse:
     return JsonResponse(found)
 
 
+def plain_page(request: HttpRequest, name: str) -> JsonResponse:
+    return JsonResponse({})
+
+
+def session_page(request: HttpRequest, name: str) -> JsonResponse:
+    return JsonResponse(serve(request.session, "session", name))
+
+
+def cache_page(request: HttpRequest, name: str) -> JsonResponse:
+    misses = 0
+    for number in range(FRAGMENTS):
+        cache.set(f"{name}:{number}", "tea")
+        misses += cache.get(f"{name}:{number}") != "tea"
+    return JsonResponse({"misses": misses})
+
+
 settings.configure(
     ALLOWED_HOSTS=["127.0.0.1"],
     LOGGING_CONFIG=None,  # Errors go to standard error.
@@ -36,6 +53,11 @@ settings.configure(
     SECRET_KEY="test",
     **{name: value for name, value in vars(import_module("recipe")).items() if name.isupper()},
 )
-urlpatterns = [path("<action>/<name>", page)]
+urlpatterns = [
+    path("plain/<name>", plain_page),
+    path("session/<name>", session_page),
+    path("cache/<name>", cache_page),
+    path("<action>/<name>", page),
+]
 app = get_wsgi_application()
 print(READY, flush=True)

@@ -16,6 +16,8 @@ def serve(session: MutableMapping[str, Any], action: str, name: str) -> dict[str
         session["user"] = name
     elif action in ("add", "race") and found["user"]:
         session["cart"] = [*found["cart"], name]
+    elif action == "session" and found["user"]:
+        session["page"] = name
     elif action == "logout":
         session.clear()
     return found
