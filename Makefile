@@ -17,7 +17,7 @@ ROCKSDB_REMEDY := install Python 3.11 to 3.14 for x86-64 or ARM64, run 'make cle
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run lab shop test test-slow test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture snapshots clean
+.PHONY: run lab shop test test-slow test-release test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture snapshots clean
 
 # The cluster is in zdynamo-data/, unless data/ already has one. ARGS are options of `zdynamo local`.
 # Example: make run ARGS='--nodes 5 --redis-port 6380'
@@ -40,11 +40,15 @@ shop: $(RUNTIME_INSTALLED)
 test: $(TEST_INSTALLED)
 	$(PYTEST) -n 3 $(ARGS)
 
-# Run the tests that `make test` leaves out: real processes, browsers, fuzzing and long simulations.
+# Run the other tests that every change must pass: real processes, browsers, fuzzing and long simulations.
 test-slow: $(INSTALLED) $(NODE_INSTALLED)
-	$(PYTEST) -n auto -m slow $(ARGS)
+	$(PYTEST) -n auto -m 'slow and not release' $(ARGS)
 
-test-all: test test-slow
+# Run the remaining tests, which a release must pass too: older releases, trial runs of the tools, and more seeds.
+test-release: $(INSTALLED) $(NODE_INSTALLED)
+	$(PYTEST) -n auto -m release $(ARGS)
+
+test-all: test test-slow test-release
 
 # Run the Docker and Compose commands of docs/operations/deploy.md. This needs a Docker engine on this machine.
 test-deploy: $(RUNTIME_INSTALLED)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import zmq
-from harness.releases import COMMITS
+from harness.releases import COMMITS, PREVIOUS
 from harness.sample_data import (
     CREATED_BUCKETS,
     DELETED,
@@ -212,7 +212,7 @@ def test_the_backup_dump_key_and_token_of_0_2_still_work():
         assert client.topology().level == FeatureLevel(1, 1)
 
 
-@pytest.mark.parametrize("version", quick_for("0.7", WITH_CREATED_BUCKETS))
+@pytest.mark.parametrize("version", quick_for(PREVIOUS, WITH_CREATED_BUCKETS))
 def test_the_backup_and_the_dumps_of_created_buckets_still_work(version):
     expected = unpack(version, Path())
     level = membership_in(Path("a")).level

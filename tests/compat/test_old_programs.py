@@ -8,12 +8,13 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness.releases import COMMITS, ROOT, build_release
+from harness.releases import COMMITS, PREVIOUS, ROOT, build_release
 from server.test_docs_examples import run as run_python_example
-from support.cli import ENVIRONMENT
+from support.cli import ENVIRONMENT, WITHOUT_OTHER_PLUGINS
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.local import local
+from support.selection import split
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import free_ports
@@ -31,7 +32,7 @@ GUIDES = {  # The pages of 0.1 and 0.2 that have moved, and the pages that repla
 INTERACTIVE = re.compile(r"^\$ (zdynamo members|kill ).*", re.DOTALL | re.MULTILINE)
 
 
-@pytest.fixture(params=COMMITS)
+@pytest.fixture(params=split(COMMITS, every_change=[PREVIOUS]))
 def release(request):
     return build_release(request.param)
 
@@ -89,7 +90,7 @@ def test_the_pytest_examples_pass(release, tmp_path):
     for block in examples(release, "docs/pytest.md", "python"):
         (tmp_path / block.split()[1]).write_text(block)  # The first line is a comment with the file name.
 
-    assert " passed" in run(sys.executable, "-m", "pytest", "-p", "no:schemathesis", cwd=tmp_path).stdout
+    assert " passed" in run(sys.executable, "-m", "pytest", *WITHOUT_OTHER_PLUGINS, cwd=tmp_path).stdout
 
 
 @pytest.mark.parametrize(
@@ -100,7 +101,7 @@ def test_the_plugin_loads_once_under_its_name_of_0_1(flags, tmp_path):
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["zdynamo.pytest_plugin"]')
     (tmp_path / "test_seed.py").write_text("def test_seed(zdynamo_seed): assert zdynamo_seed < 2")
 
-    done = run("pytest", "-p", "no:schemathesis", "-Werror", "--zdynamo-seeds=2", *flags.split(), cwd=tmp_path)
+    done = run("pytest", *WITHOUT_OTHER_PLUGINS, "-Werror", "--zdynamo-seeds=2", *flags.split(), cwd=tmp_path)
 
     assert "2 passed" in done.stdout
 
@@ -138,6 +139,7 @@ with zdynamo.Client(sys.argv[1], deadline_ms=30_000) as db:
 """
 
 
+@pytest.mark.release
 def test_release_0_4_uses_grouped_buckets_but_cannot_back_them_up(tmp_path):
     release = build_release("0.4")
     keys = [b"g/%d" % number for number in range(10)]
@@ -180,6 +182,7 @@ def test_the_installed_clients_and_commands_work_against_current_nodes(release, 
     assert command("delete only --bucket old")["deleted"]
 
 
+@pytest.mark.release
 def test_a_dump_of_all_buckets_by_0_4_loads_into_an_empty_cluster(cluster, tmp_path):
     node, file, hour_ms = cluster.addresses[0], tmp_path / "dump", 3_600_000
     with Client(node, deadline_ms=SETUP_MS) as db:
@@ -199,6 +202,7 @@ def test_a_dump_of_all_buckets_by_0_4_loads_into_an_empty_cluster(cluster, tmp_p
         assert db.get("ann", bucket="users").value == {"age": 1}
 
 
+@pytest.mark.release
 def test_the_dump_example_of_0_1_saves_a_file_that_the_current_one_loads(cluster, tmp_path):
     old, current = (source / "docs" / "examples" / "dump.py" for source in (build_release("0.1").source, ROOT))
     node, file = cluster.addresses[0], tmp_path / "dump"
@@ -234,7 +238,7 @@ def on_disk(tmp_path):
     return start
 
 
-@pytest.mark.parametrize("version", list(COMMITS)[2:])
+@pytest.mark.parametrize("version", split(list(COMMITS)[2:], every_change=[PREVIOUS]))
 def test_a_backup_that_an_earlier_release_takes_at_the_newest_level_is_restored(version, on_disk, tmp_path):
     with on_disk("original") as cluster, Client(*cluster.addresses) as db:
         db.create_bucket("stock", consistency="linearizable")
@@ -248,6 +252,7 @@ def test_a_backup_that_an_earlier_release_takes_at_the_newest_level_is_restored(
         assert (db.get("milk", bucket="stock").value, db.get("cart").value) == (7, ["milk"])
 
 
+@pytest.mark.release
 def test_the_backup_command_of_0_3_fails_if_its_backup_could_not_be_restored(on_disk, tmp_path):
     with on_disk("original", ZDYNAMO_NODE_PRIORITY="1") as cluster:
         command = [build_release("0.3").command, "backup", tmp_path / "backups", "--node", cluster.addresses[0]]

@@ -24,6 +24,7 @@ from support.old_data import (
     running,
     unpack_in_place,
 )
+from support.selection import SAME_LEVEL
 
 from zdynamo import __version__
 from zdynamo.compat.directory_v1 import ROLLBACK
@@ -100,6 +101,7 @@ def finalize():
     wait_until(lambda: run_current("upgrade", "finalize").returncode == 0)
 
 
+@pytest.mark.release
 def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finalized():
     (rollback,) = re.findall(
         r"```sh\n([^`]*rollback-0\.1[^`]*)```", (ROOT / "docs" / "operations" / "upgrade-earlier.md").read_text()
@@ -142,12 +144,14 @@ def upgrade_and_roll_back(version, monkeypatch):
         assert_release_serves(version, expectations()["values"] | {"default/conflict": ["'resolved'"]}, stack)
 
 
-def test_a_release_of_the_same_level_opens_directories_and_backups(monkeypatch):
-    upgrade_and_roll_back("0.7", monkeypatch)
+@pytest.mark.parametrize("version", SAME_LEVEL)
+def test_a_release_of_the_same_level_opens_directories_and_backups(version, monkeypatch):
+    upgrade_and_roll_back(version, monkeypatch)
 
     assert membership_in(Path("a")).level == NEWEST
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("version", "refusal", "refusal_of_the_store"),
     [
@@ -187,6 +191,7 @@ def sample_keys_in(name):
         return {key for key in contents(store) if key < OWN_KEYS and b"key-" in key}
 
 
+@pytest.mark.release
 def test_a_store_that_0_5_has_salvaged_opens_and_recovers_its_lost_keys():
     unpack_in_place("0.5")
     keys = sample_keys_in("a")
@@ -204,6 +209,7 @@ def test_a_store_that_0_5_has_salvaged_opens_and_recovers_its_lost_keys():
     assert sample_keys_in("a") == keys
 
 
+@pytest.mark.release
 def test_the_frozen_ring_assigns_the_same_owners_as_0_1():
     chance = random.Random(1)
 

@@ -13,6 +13,7 @@ from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6, wire_0_7
 from generate.wire import ROOTS, path_of
 from harness.releases import COMMITS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
+from support.selection import split
 
 from zdynamo.protocol.levels import GROUPS_LEVEL, MESSAGE_LEVELS, NEWEST_LEVEL, FeatureLevel
 from zdynamo.protocol.request_types import REQUEST_TYPES
@@ -255,7 +256,7 @@ class LateUpgrade(SimulatedUpgrade):
         self.simulation.at(self.simulation.time_ms + within_ms, super().begin, 0)
 
 
-@pytest.mark.parametrize("seed", range(1, 3))
+@pytest.mark.parametrize("seed", split([1, 2], every_change=[1]))
 @pytest.mark.parametrize(("version", "kind"), [("0.2", "eventual"), *product(list(RELEASES)[1:], UPGRADED_KINDS)])
 def test_a_release_decodes_all_traffic_at_its_level_in_a_run_with_faults(monkeypatch, version, kind, seed):
     level, schema, *_ = RELEASES[version]

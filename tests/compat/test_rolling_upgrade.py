@@ -12,10 +12,11 @@ from pathlib import Path
 import pytest
 from fault_tests.workloads.clients import LoadClient
 from harness.cluster import wait_until
-from harness.releases import ROOT, build_release
+from harness.releases import COMMITS, ROOT, build_release
 from harness.sample_data import DATA_TYPES, text_of
 from msgspec import msgpack
 from support.cli import ENVIRONMENT, as_text, zdynamo
+from support.selection import SAME_LEVEL, level_of, split
 
 from zdynamo import Client, __version__
 from zdynamo.core.replica import startup_check
@@ -32,6 +33,7 @@ WAIT_S = 90
 NOTICE_S = 1  # Time for the clients to notice that a node has exited.
 ROUNDS_PER_STEP = 10  # Each load program completes this many rounds after every step.
 CURRENT = sys.executable
+LOWER_LEVELS = [version for version in COMMITS if 1 < level_of(version) < NEWEST_LEVEL]  # Level 1 has its own test.
 CONFIG = """
 cluster.partitions = 32
 buckets.latest.conflict = "lww"
@@ -150,10 +152,9 @@ def cluster(request, tmp_path):
         yield cluster
 
 
-@pytest.mark.parametrize(("release", "level"), [("0.3", 2), ("0.4", 3), ("0.5", 4), ("0.6", 5)])
-def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(
-    release, level, tmp_path, monkeypatch
-):
+@pytest.mark.parametrize("release", split(LOWER_LEVELS, every_change=LOWER_LEVELS[-1:]))
+def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_under_load(release, tmp_path, monkeypatch):
+    level = level_of(release)
     with cluster_under_load(release, tmp_path, with_key=True) as cluster:
         monkeypatch.setenv("ZDYNAMO_TOKEN", cluster.environment["ZDYNAMO_TOKEN"])
         reader = cluster.stack.enter_context(closing(LoadClient("reader", cluster.seeds, deadline_ms=WAIT_S * 1_000)))
@@ -177,12 +178,13 @@ def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_unde
         check_load(cluster)
 
 
-def test_a_release_of_the_same_level_mixes_with_current_nodes_and_rolls_back_under_load(tmp_path, monkeypatch):
-    with cluster_under_load("0.7", tmp_path, with_key=True) as cluster:
+@pytest.mark.parametrize("release", SAME_LEVEL)
+def test_a_release_of_the_same_level_mixes_with_current_nodes_and_rolls_back_under_load(release, tmp_path, monkeypatch):
+    with cluster_under_load(release, tmp_path, with_key=True) as cluster:
         monkeypatch.setenv("ZDYNAMO_TOKEN", cluster.environment["ZDYNAMO_TOKEN"])
         reader = cluster.stack.enter_context(closing(LoadClient("reader", cluster.seeds, deadline_ms=WAIT_S * 1_000)))
 
-        for python, version in ((CURRENT, __version__), (cluster.old_python, "0.7.0")):
+        for python, version in ((CURRENT, __version__), (cluster.old_python, f"{release}.0")):
             for name in NAMES[:3]:
                 cluster.restart(name, python)
                 wait_until(lambda: count_direct_reads(cluster, reader) > 0, WAIT_S)
@@ -194,6 +196,7 @@ def test_a_release_of_the_same_level_mixes_with_current_nodes_and_rolls_back_und
         check_load(cluster)
 
 
+@pytest.mark.release
 def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_nothing(cluster):
     cluster.restart("db1", CURRENT)
     refused = cluster.command("upgrade", "finalize")
@@ -219,6 +222,7 @@ def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_n
     check_load(cluster)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("recovering", ["0.3", "current"])
 def test_a_node_recovers_from_peers_of_the_other_release_after_a_power_cut_and_a_move(tmp_path, recovering):
     old = build_release("0.3").python

@@ -13,6 +13,8 @@ from support.http_server import RunningServer, http_server
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
+pytestmark = pytest.mark.release
+
 MARKUP = "<img src=x onerror=window.hacked=1>"
 BUCKETS = {f"{name}s": {"conflict": name} for name in ("counter", "set", "map")}
 expect.set_options(timeout=WITHIN_MS)

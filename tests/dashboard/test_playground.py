@@ -13,9 +13,12 @@ import pytest
 from benchmarks.browser.session import IDLE, running_playground
 from playwright.sync_api import expect
 from support.browsers import WITHIN_MS, chromium, open_page
+from support.cli import WITHOUT_OTHER_PLUGINS
 
 from zdynamo.playground.player import BUCKET, Player
 from zdynamo.playground.presets import presets
+
+pytestmark = pytest.mark.release
 
 # Step through the whole run, and return what the page shows at each step.
 WALK = """() => {
@@ -337,7 +340,8 @@ def test_markup_stays_text_in_the_page_the_link_and_the_exported_test(page, tmp_
     assert story(page) == before
     assert page.locator("#copies code").all_text_contents() == [repr(MARKUP + "é😀")] * 3
     assert page.locator("main img").count() == 0
-    assert "1 passed" in subprocess.check_output([sys.executable, "-m", "pytest"], cwd=tmp_path, text=True)
+    command = [sys.executable, "-m", "pytest", *WITHOUT_OTHER_PLUGINS]
+    assert "1 passed" in subprocess.check_output(command, cwd=tmp_path, text=True)
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,7 @@ def first_failure(tmp_path):
     return check_source
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("solved", range(8))
 def test_a_step_fails_until_it_is_solved(solved, first_failure):
     step, report = first_failure(starter(solved), steps=[solved, solved + 1])
@@ -52,7 +52,7 @@ def test_a_step_fails_until_it_is_solved(solved, first_failure):
     assert "Still waiting" not in report
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("mistake", MISTAKES.values(), ids=MISTAKES)
 def test_a_mistake_fails_at_the_step_that_teaches_it(mistake, first_failure):
     source = starter(solved=mistake["step"])
@@ -70,7 +70,7 @@ def test_a_mistake_fails_at_the_step_that_teaches_it(mistake, first_failure):
     assert re.search(mistake.get("shows", ""), report, re.DOTALL), report
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("design", AFFECTED_STEPS)
 def test_another_correct_design_passes(design, first_failure):
     step, report = first_failure(design_source(design), AFFECTED_STEPS[design])

@@ -14,7 +14,7 @@ from support.clusters import eventually
 
 from zdynamo.devtools.local_cluster import PORTS_PER_NODE, free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 ROOT = Path(__file__).parents[2]
 COMMAND = [sys.executable, ROOT / "docs" / "lab" / "lab.py"]
 SOLUTION = ROOT / "docs" / "lab" / "solution.py"

@@ -65,7 +65,7 @@ def test_tracing_a_key_repeats_the_same_run():
     assert SequentialRun(plan, ("default", b"key0-0/0")).result() == run(plan)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.timeout(180)
 def test_a_few_seeds_judge_most_keys_use_every_fault_and_retry_every_type_of_write():
     results = [run(RunPlan(seed=seed, kind="sequential")) for seed in range(1, 21)]

@@ -11,6 +11,8 @@ from typing import TextIO
 from zdynamo.cli.main import main
 
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("ZDYNAMO_")}
+# Arguments for a pytest that must find our plugin by itself. The plugins of other development tools would slow it down.
+WITHOUT_OTHER_PLUGINS = [f"-pno:{name}" for name in ("anyio", "django", "schemathesis", "time_machine")]
 
 
 def zdynamo(*arguments: str, stdin: bytes | TextIO = b"", **environment: str) -> CompletedProcess[bytes]:

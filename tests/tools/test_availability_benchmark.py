@@ -191,6 +191,7 @@ def test_etcd_client_retries_once_a_probe_succeeds():
     assert [len(member.puts) for member in members] == [1, 2]
 
 
+@pytest.mark.release
 @needs_hosts
 def test_a_slow_zdynamo_node_is_measured():
     [row] = availability.run(Options(["ordinary"], ["slow"], rate=100, seconds=0.5, keys=30)).results
@@ -199,6 +200,7 @@ def test_a_slow_zdynamo_node_is_measured():
     assert row.slow_puts_percent is not None
 
 
+@pytest.mark.release
 @needs_hosts
 @pytest.mark.skipif(not which("etcd"), reason="etcd is not installed")
 def test_etcd_serves_requests_after_its_leader_is_isolated():

@@ -17,12 +17,14 @@ def small_nodes(monkeypatch):
     monkeypatch.setenv("ZDYNAMO_STORAGE_REAP_INTERVAL_MS", "100")
 
 
+@pytest.mark.release
 def test_a_join_that_outlasts_its_wave_is_reported(small_nodes):
     result = join_in_wave.run(join_in_wave.Options(keys=100, expiring=1, load=0.02, seconds=0.2))
 
     assert [problem.partition(":")[0] for problem in result.problems] == ["the wave ended before the join"]
 
 
+@pytest.mark.release
 def test_sessions_are_reaped_only_outside_the_control(small_nodes):
     result = sessions.run(sessions.Options(buckets=["eventual"], rates=[25], puts_min=50, reap_interval_ms=200))
 

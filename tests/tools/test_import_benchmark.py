@@ -1,5 +1,6 @@
 """The benchmark of `zdynamo import`."""
 
+import pytest
 from benchmarks import page
 from benchmarks.redis_gateway import redis_import
 from redis import Redis
@@ -8,6 +9,7 @@ from support.deadlines import SETUP_MS
 from support.redis_server import redis_server
 
 
+@pytest.mark.release
 def test_a_small_run_is_correct_and_is_rendered(tmp_path):
     result = redis_import.run(redis_import.Options(keys=500))
 

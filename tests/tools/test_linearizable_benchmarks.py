@@ -61,7 +61,7 @@ def test_remaining_records_memory_growth_and_errors_fail_the_lock_cycles() -> No
     assert [problems(109), problems(111), problems(100, records=1), problems(100, LockTimeout=1)] == [0, 1, 1, 1]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_zdynamo_is_measured_without_errors() -> None:
     samples = Samples(list)
 

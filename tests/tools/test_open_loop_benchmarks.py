@@ -122,6 +122,7 @@ def test_an_unknown_baseline_is_a_usage_error():
         targets.find_interpreters(["no-such-commit"])
 
 
+@pytest.mark.release
 def test_a_small_compaction_and_a_small_wave_complete_under_load(small_nodes):
     flags = "--work compaction expiry --keys 200 --expiring 1 --rate 50 --seconds 2"
     options, _ = parse_options(service_level.Options, flags.split())
@@ -132,6 +133,7 @@ def test_a_small_compaction_and_a_small_wave_complete_under_load(small_nodes):
     assert all(row["requests"] and row["loaded_s"] for row in rows)
 
 
+@pytest.mark.release
 def test_calls_wait_for_the_end_of_a_stall(small_nodes):
     options = overload.Options(
         work=["stall"], nodes=[3], cores=1, clients=1, capacity=100, keys=50, seconds=0.5, stall_seconds=1,
@@ -145,6 +147,7 @@ def test_calls_wait_for_the_end_of_a_stall(small_nodes):
     assert row.without_majority == 0
 
 
+@pytest.mark.release
 def test_writes_without_a_majority_of_their_owners_are_counted(small_nodes):
     with overload.started(sys.executable, nodes=4, keys=0) as cluster, Client(cluster.addresses[0]) as client:
         for child in cluster.children[2:]:

@@ -8,7 +8,7 @@ from benchmarks.systems import grpc, http, redis
 from benchmarks.systems.system import VALUE, Sample, Workload
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_missing_peers_are_reported_and_zdynamo_is_measured(capsys: pytest.CaptureFixture[str]) -> None:
     ops = ["put", "get-connections", "mixed-async"]
     rows = [peers.parse_row(f"{op}:4") for op in ops]

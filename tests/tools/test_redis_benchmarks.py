@@ -40,6 +40,7 @@ def test_the_sentinel_section_shows_the_median_and_worst_gap_and_all_losses(tmp_
     assert "| kill | Redis | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 3 of 3,000 |" in text
 
 
+@pytest.mark.release
 @needs_hosts
 def test_sentinel_clients_of_an_isolated_server_lose_writes_only_with_redis():
     ours, redis = sentinel_clients.run(sentinel_clients.Options(faults=["isolate"], seconds=1, rounds=1)).results

@@ -86,7 +86,7 @@ def json_fields(script, arguments, directory):
     return names
 
 
-@pytest.mark.slow
+@pytest.mark.release
 @pytest.mark.parametrize("script", COMMANDS)
 def test_script_accepts_its_flags_and_prints_its_fields(script, tmp_path):
     arguments, fields = COMMANDS[script]
@@ -94,6 +94,7 @@ def test_script_accepts_its_flags_and_prints_its_fields(script, tmp_path):
     assert set(fields.split()) - json_fields(script, arguments, tmp_path) == set()
 
 
+@pytest.mark.release
 def test_bookkeeping_prints_the_fields_of_both_releases(tmp_path):
     fields = {"merge: equal", "put: at a replica", "count an answer for the pace", "count an answer for the throttle"}
 

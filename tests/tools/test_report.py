@@ -136,6 +136,7 @@ def test_the_released_name_of_a_section_selects_its_successor(name):
     assert report.RENAMED[name] in report.SECTIONS
 
 
+@pytest.mark.release
 def test_measuring_one_table_keeps_the_release_of_the_others_and_ignores_their_errors(tmp_path):
     saved = report.Report({"reclaim": report.Section("zdynamo 0.3.0", 1, 0, {"Seconds": {"Result": 0}})})
     (tmp_path / "generated").mkdir()
@@ -200,7 +201,7 @@ def test_rendering_without_saved_results_writes_no_page(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_path, peers_json):
     report.run(report.Options(only=["workloads"], seconds=0.1, rounds=2, folder=tmp_path))
     report.run(report.Options(render=True, peers_json=peers_json, folder=tmp_path))
@@ -211,7 +212,7 @@ def test_separate_runs_keep_their_methods_and_the_comparison_comes_first(tmp_pat
     assert "| Workload | A | B | C |" in workloads
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_increments_are_compared_with_puts_on_many_keys_and_on_one(tmp_path):
     figures = throughput.counters(rounds=1, seconds=0.1, many_keys=50)
 
@@ -221,6 +222,7 @@ def test_increments_are_compared_with_puts_on_many_keys_and_on_one(tmp_path):
     assert "| Keys | 50 | 1 |" in page.read_text()
 
 
+@pytest.mark.release
 @pytest.mark.skipif(not (shutil.which("etcd") and shutil.which("cc")), reason="needs etcd and a C compiler")
 def test_an_emulated_fsync_limits_the_rate_of_sequential_puts_on_both_systems(monkeypatch):
     monkeypatch.setattr(everyday, "FSYNCS_MS", (50,))

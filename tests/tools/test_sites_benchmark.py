@@ -21,6 +21,7 @@ def test_missed_targets_are_reported_and_the_figures_are_published(tmp_path):
     assert "| Get | 69 (90) | 110 (200) | - |" in page
 
 
+@pytest.mark.release
 @needs_hosts
 @pytest.mark.skipif(not which("etcd"), reason="etcd is not installed")
 def test_a_write_to_etcd_waits_for_its_leader_in_the_home_site():

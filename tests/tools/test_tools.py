@@ -42,7 +42,7 @@ def test_overloaded_cluster_sheds_load_and_recovers(cluster: KillableCluster) ->
     assert verdict.answers["Overloaded"] > 0 and verdict.answers["Done"] > 0
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_throughput_is_compared_with_bare_pyzmq(cluster: KillableCluster) -> None:
     with LoadGenerator(topology_of(cluster.addresses[0], 5_000), keys=100, value_bytes=100) as load:
         row = throughput.compare(load, "put", 4, throughput.Options(rounds=2, seconds=0.2, keys=100, value_bytes=10))
@@ -50,7 +50,7 @@ def test_throughput_is_compared_with_bare_pyzmq(cluster: KillableCluster) -> Non
     assert (row.errors, row.ratio) == (0, round(row.ops_s / row.ceiling_ops_s, 4))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_batch_benchmark_compares_batched_and_single_calls() -> None:
     rows = batch.run(batch.Options(in_flight=[2], seconds=0.2, rounds=1, value_bytes=10)).results
 
@@ -94,7 +94,7 @@ def test_marking_a_live_node_down_counts_as_a_false_positive(tmp_path: Path) -> 
     assert (verdict.stalls, verdict.suspicions) == (1, 0)
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_drain_delivers_all_hints_under_load() -> None:
     verdict = drain.run(drain.Options(keys=1_000, seconds=0.5))
 
@@ -102,7 +102,7 @@ def test_drain_delivers_all_hints_under_load() -> None:
     assert verdict.held_most >= 1_000
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_refill_restores_identical_records_under_load() -> None:
     verdict = refill.run(refill.Options(keys=1_000, seconds=0.6, round_s=0.3))
 
@@ -110,7 +110,7 @@ def test_refill_restores_identical_records_under_load() -> None:
     assert set(verdict.records.values()) == {1_000}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_grow_measures_joins_with_and_without_load() -> None:
     verdict = grow.run(grow.Options(keys=1_000, seconds=0.6, round_s=0.3))
 
@@ -127,7 +127,7 @@ def test_drain_accumulates_request_errors() -> None:
     assert verdict.errors == {"no answer": 6}
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_bookkeeping_measures_every_operation() -> None:
     assert all(us > 0 for us in bookkeeping.run(bookkeeping.Options(rounds=1)).values())
 
@@ -146,7 +146,7 @@ def test_token_ring_assigns_the_next_distinct_present_nodes() -> None:
     assert ["".join(group) for group in owners] == ["abd", "bad", "bad", "adb", "adb", "dab"]
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_scale_measures_and_extrapolates_membership_cost() -> None:
     rows, timing = [scale.Row(4), scale.Row(6)], scale.timing_of(rarer=1)
     for row in rows:
@@ -161,7 +161,7 @@ def test_scale_measures_and_extrapolates_membership_cost() -> None:
     assert large.descriptors > 6 * 5
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_memory_benchmark_measures_both_engines() -> None:
     options = memory.Options(keys=2_000, value_bytes=100, minutes=0.02)
 

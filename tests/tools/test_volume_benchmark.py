@@ -7,6 +7,7 @@ from benchmarks.volume import expiry, volume
 from zdynamo.console import WrongUsage
 
 
+@pytest.mark.release
 def test_every_step_runs_and_a_kept_cluster_is_reused(tmp_path):
     options = {"keys": 2_000, "data": tmp_path / "cluster", "seconds": 0.2, "rounds": 1}
 
@@ -23,6 +24,7 @@ def test_too_few_keys_are_refused():
         volume.run(volume.Options(keys=5))
 
 
+@pytest.mark.release
 def test_the_expiry_benchmark_sees_a_backlog_grow_before_the_first_sweep():
     result = expiry.run(expiry.Options(seconds=1.0, ttl_ms=600_000, in_flight=64))
 

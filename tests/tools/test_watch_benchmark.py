@@ -38,7 +38,7 @@ def test_missing_etcd_is_reported() -> None:
         watch.run(watch.Options(etcd="/nowhere"))
 
 
-@pytest.mark.slow
+@pytest.mark.release
 def test_both_kinds_of_bucket_are_measured() -> None:
     with latency.zdynamo() as systems:
         rows = latency.measure(systems, samples=1)

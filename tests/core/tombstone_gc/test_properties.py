@@ -7,6 +7,7 @@ from random import Random
 
 import pytest
 from support.nodes import CLUSTER, PARTITIONS, WALL_MS, layout_of, member, request_id
+from support.selection import split
 
 from zdynamo.core.events import Effect, Event, FromClients, FromPeer, Now, Send, Tick, ViewChanged
 from zdynamo.core.node import Node
@@ -28,7 +29,7 @@ NAMES = [b"one", b"two"]
 KEYS = [storage_key(b"default", name, PARTITIONS, grouped=()) for name in NAMES]
 RECORDS = (StoreReplica, StoreHint, ReplayHint, ReplicaFetched, PartitionPage)
 CALM_STEPS = 50  # Two-second steps, enough to reap every tombstone.
-SEEDS = range(60)
+SEEDS = split(range(60), every_change=range(15))
 LATE = 0.05  # Fraction of record messages that are delayed, possibly for the whole run.
 
 

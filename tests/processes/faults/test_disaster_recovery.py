@@ -14,7 +14,7 @@ from zdynamo import Client
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.devtools.local_plan import Saved
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 
 def run(*arguments, node=None, code=0):

@@ -13,6 +13,8 @@ from zdynamo.core.membership.events import SavedMembership
 from zdynamo.security.keys import read_keys, write_key
 from zdynamo.security.tokens import visitor_token
 
+pytestmark = pytest.mark.release
+
 VALUES = {f"key-{number}": number for number in range(20)}
 DEADLINE_MS = 30_000
 

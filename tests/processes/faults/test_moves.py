@@ -9,6 +9,8 @@ from support.processes import all_own, terminate
 
 from zdynamo import Client
 
+pytestmark = pytest.mark.release
+
 VALUES = {f"key-{number}": number for number in range(20)}
 BUCKETS = ("default", "exact")
 DEADLINE_MS = 30_000

@@ -16,7 +16,7 @@ from zdynamo import Client
 from zdynamo.backup.manifest import backups_in
 from zdynamo.server.clock import SHIFT, TEST_CLOCK
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.release
 
 PAGE = (Path(__file__).parents[3] / "docs" / "operations" / "reattach-disks.md").read_text()
 RESTORE, RECOVER = re.findall(r"^    zdynamo (.+)$", PAGE, re.MULTILINE)
