@@ -11,8 +11,9 @@ from typing import Any
 import starsessions
 
 from zdynamo.client.aio import AsyncClient
-from zdynamo.errors import ConfigError
+from zdynamo.parsing.values import parse_integer
 from zdynamo.protocol.client import ANY_VERSION
+from zdynamo.web.bucket import parse_setting
 from zdynamo.web.sessions import Baseline, Sessions, hash_id
 
 __all__ = ["SessionStore"]
@@ -35,9 +36,7 @@ class SessionStore(starsessions.SessionStore):
         self, *, serializer: starsessions.Serializer | None = None, gc_ttl: int | str = 30 * 86_400, **options: Any
     ) -> None:
         self._serializer = serializer or starsessions.JsonSerializer()
-        if isinstance(gc_ttl, str) and not gc_ttl.strip().isdecimal():
-            raise ConfigError(f"the option 'gc_ttl' is {gc_ttl!r}: pass a whole number of seconds")
-        self._gc_ttl = int(gc_ttl) if isinstance(gc_ttl, str) else gc_ttl
+        self._gc_ttl = parse_setting("the option 'gc_ttl'", gc_ttl, parse_integer)
         self._baselines: OrderedDict[tuple[str, str], Baseline] = OrderedDict()  # By page ID and session ID.
         self._sessions = Sessions(
             AsyncClient,
