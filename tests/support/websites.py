@@ -26,7 +26,12 @@ LIFETIME_S = 3_600
 
 urlpatterns = []  # Django needs a URL configuration to render an error.
 if not settings.configured:
-    settings.configure(SECRET_KEY="test", LOGGING_CONFIG=None)
+    settings.configure(
+        SECRET_KEY="test",
+        LOGGING_CONFIG=None,
+        INSTALLED_APPS=["django.contrib.sessions"],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
+    )
     django.setup()
 
 

@@ -1,0 +1,189 @@
+"""The steps of a user's visit, and a browser that takes them and records what the user sees."""
+
+import json
+import secrets
+from collections import Counter
+from contextvars import Context
+from dataclasses import dataclass
+from http.cookies import SimpleCookie
+
+from support.web_comparison.runner import WAITS, Wait
+
+# What a view can do in any framework. `Browser` implements "read", and each site adds further actions.
+ACTIONS = {
+    "log in": lambda session: session.update({"user": "ada"}),
+    "remove user": lambda session: session.pop("user", None),
+    "add item": lambda session: session.update({"cart": [*session.get("cart", []), "tea"]}),
+    "add item in place": lambda session: session.get("cart", []).append("milk"),
+    "use integer key": lambda session: session.update({"quantities": {7: 1}}),
+    "flash": lambda session: session.update({"message": "Done"}),
+    "remove flash": lambda session: session.pop("message", None),
+    "clear": lambda session: session.clear(),
+}
+COMMON_VIEWS = [
+    ["log in", "new ID"],
+    ["clear", "new ID", "log in"],
+    ["log out"],
+    ["log out", "flash"],
+    ["add item"],
+    ["add item", "save", "add item"],
+    ["flash", "save", "remove flash"],
+]
+
+
+class Page:
+    """A request. Its view takes steps too: named actions, a `Wait`, or a `Page` that a second tab loads meanwhile."""
+
+    def __init__(self, *steps):
+        self.steps = steps
+
+    def __repr__(self):
+        return f"Page({', '.join(map(repr, self.steps))})"
+
+
+@dataclass
+class Setting:
+    """A deployment that changes one setting."""
+
+    name: str
+    value: object
+
+
+@dataclass
+class Cookie:
+    """The browser switches to an "unknown" session ID, or to its "previous" one."""
+
+    kind: str
+
+
+class SessionSite:
+    """A site with one store. A subclass defines `page(cookie, view)`, which returns the status and `Set-Cookie`."""
+
+    actions = ACTIONS
+    choices = {}  # The values of each setting, beginning with its default.
+
+    def __init__(self, clock, *, cluster=None, rules=None):
+        """Use zdynamo if there is a cluster, and otherwise the reference with these rules."""
+        self.clock = clock
+        self.cluster = cluster
+        self.rules = rules
+        self.settings = {name: values[0] for name, values in self.choices.items()}
+        self.changes = Counter()
+
+    def run(self, steps):
+        browser = Browser(self)
+        browser.take(steps)
+        return browser.seen
+
+    @classmethod
+    def random_steps(cls, random):
+        steps = [Setting(name, random.choice(values)) for name, values in cls.choices.items()]
+        steps.append(Page("read", *random.choice([["log in"], *COMMON_VIEWS])))
+        for _ in range(14):
+            name = random.choice(["lifetime", *cls.choices])
+            setting = Setting(name, random.choice(cls.choices[name]))
+            cookie = Cookie(random.choice(["unknown", "previous", "previous"]))
+            candidates = [cls._random_page(random), random.choice(WAITS), setting, cookie]
+            steps += random.choices(candidates, weights=[11, 4, 3, 1])
+        return [*steps, Page("read"), Cookie("previous"), Page("read")]
+
+    @classmethod
+    def _random_page(cls, random):
+        unusual_view = random.choices(list(cls.actions), k=random.randint(1, 3))
+        steps = list(random.choice([[], random.choice(COMMON_VIEWS), unusual_view]))
+        if random.random() < 0.2:
+            steps.insert(random.randint(0, len(steps)), cls._random_page(random))
+        if random.random() < 0.1:
+            steps.insert(random.randint(0, len(steps)), random.choice(WAITS))
+        return Page("read", *steps) if random.random() < 0.9 else Page(*steps)
+
+
+class Browser:
+    """Keeps a cookie beyond its age, so that only the store can end a session."""
+
+    def __init__(self, site):
+        self.seen = []
+        self._site = site
+        self._cookie = ""
+        self._session_ids = []
+
+    def take(self, steps, session=None):
+        for step in steps:
+            match step:
+                case Page():
+                    Context().run(self._load, step)
+                case Wait(seconds):
+                    self._site.clock.now_s += seconds
+                    if self._site.cluster:
+                        self._site.cluster.wait(seconds)
+                case Setting(name, value):
+                    self._site.settings[name] = value
+                case Cookie("unknown"):
+                    self._keep(secrets.token_hex(16))
+                case Cookie("previous"):
+                    self._cookie = next((each for each in reversed(self._session_ids) if each != self._cookie), "")
+                case "read":
+                    self.seen.append(repr({key: session[key] for key in sorted(session.keys())}))
+                case _:
+                    self._site.actions[step](session)
+
+    def _load(self, page):
+        status, header = self._site.page(self._cookie, lambda session: self.take(page.steps, session))
+        self.seen.append(f"status {status}")
+        for cookie in SimpleCookie(header).values():
+            if " 1970 " in cookie["expires"]:
+                self._cookie = ""
+                self.seen.append("cookie deleted")
+            else:
+                self._keep(cookie.value)
+                number = self._session_ids.index(cookie.value)  # The IDs themselves are random.
+                self.seen.append(f"cookie {number}, max-age={cookie['max-age']}, expires={bool(cookie['expires'])}")
+
+    def _keep(self, session_id):
+        self._cookie = session_id
+        if session_id not in self._session_ids:
+            self._session_ids.append(session_id)
+
+
+class PageHistory:
+    """What one page has loaded from a reference or saved in it. It implements the rules that frameworks share."""
+
+    def __init__(self, site):
+        self._rules = site.rules
+        self._changes = site.changes  # The number of saves that have changed each session, by any page.
+        self._data = {}
+        self._changes_seen = {}
+
+    def record(self, session_id, data):
+        self._data[session_id] = json.dumps(data)
+        self._changes_seen[session_id] = self._changes[session_id]
+
+    def would_recreate(self, session_id, *, is_stored):
+        return session_id in self._data and not is_stored and "deleted-session" in self._rules
+
+    def admit_save(self, session_id, data):
+        """Record a save. Return False if it changes nothing, and another page has changed the session meanwhile."""
+        if json.dumps(data) != self._data.get(session_id):
+            self._changes[session_id] += 1
+            self.record(session_id, data)
+        is_outdated = self._changes_seen[session_id] != self._changes[session_id]
+        return not (is_outdated and "unchanged-save" in self._rules)
+
+
+class VirtualRedis:
+    """The three commands that the Redis stores of Flask-Session and starsessions send, in virtual time."""
+
+    def __init__(self, clock):
+        self._clock = clock
+        self._entries = {}
+
+    def get(self, name):
+        value, expires_s = self._entries.get(name, (None, 0))
+        return value if self._clock.now_s < expires_s else None
+
+    def set(self, name, value, ex):
+        assert ex > 0, "Redis refuses this TTL"
+        self._entries[name] = value, self._clock.now_s + ex
+
+    def delete(self, name):
+        self._entries.pop(name, None)

@@ -1,0 +1,113 @@
+"""A Flask application, with zdynamo or with Flask-Session's Redis store."""
+
+import flask
+from flask_session.base import ServerSideSessionInterface
+from flask_session.redis import RedisSession, RedisSessionInterface
+from werkzeug.test import create_environ, run_wsgi_app
+
+from support.web_comparison.browser import ACTIONS, PageHistory, SessionSite, VirtualRedis
+from zdynamo.web.flask import SessionInterface
+
+ENVIRON = create_environ()
+
+
+class ReferenceSession(RedisSession):
+    stored_sid = None  # The ID under which this page has loaded or saved the session.
+    cleared_sid = None
+    is_discarded = False
+
+    def clear(self):
+        super().clear()
+        self.cleared_sid = self.stored_sid
+
+
+class Reference(RedisSessionInterface):
+    session_class = ReferenceSession
+
+    def __init__(self, site, **options):
+        ServerSideSessionInterface.__init__(self, site.app, **options)  # The direct parent would connect to a server.
+        self.client = site.redis
+        self.rules = site.rules
+        self.history = PageHistory(site)
+
+    def open_session(self, app, request):
+        session = super().open_session(app, request)
+        if session:
+            session.stored_sid = session.sid
+            self.history.record(session.sid, session)
+        return session
+
+    def regenerate(self, session):
+        if not session and "regenerate-empty" in self.rules:
+            self._delete_session(self._get_store_id(session.sid))
+            session.sid = self._generate_sid(self.sid_length)
+        super().regenerate(session)
+
+    def save_session(self, app, session, response):
+        if not session:
+            session.cleared_sid = session.stored_sid
+        elif session.sid == session.cleared_sid and "data-after-clear" in self.rules:
+            self.regenerate(session)
+        super().save_session(app, session, response)
+
+    def _upsert_session(self, session_lifetime, session, store_id):
+        session.stored_sid = session.sid
+        session.is_discarded = self.history.would_recreate(session.sid, is_stored=self.client.get(store_id))
+        if not session.is_discarded and self.history.admit_save(session.sid, session):
+            super()._upsert_session(session_lifetime, session, store_id)
+
+    def should_set_cookie(self, app, session):
+        return not session.is_discarded and super().should_set_cookie(app, session)
+
+
+def regenerate(session):
+    flask.current_app.session_interface.regenerate(session)
+
+
+def save(session):
+    flask.current_app.session_interface.save_session(flask.current_app, session, flask.Response())
+
+
+class FlaskSite(SessionSite):
+    actions = ACTIONS | {
+        "new ID": regenerate,
+        "log out": lambda session: session.clear(),
+        "save": save,
+        "mark modified": lambda session: setattr(session, "modified", True),
+        "toggle permanent": lambda session: setattr(session, "permanent", not session.permanent),
+    }
+    choices = {
+        "lifetime": [5, 2, 10],
+        "save always": [True, False],
+        "permanent": [True, False],
+        "format": ["msgpack", "json"],
+    }
+
+    def run(self, steps):
+        def respond():
+            flask.request.environ["view"](flask.session._get_current_object())
+            return ""
+
+        self.redis = VirtualRedis(self.clock)
+        self.app = flask.Flask(__name__, static_folder=None)
+        self.app.testing = True
+        self.app.add_url_rule("/", view_func=respond)
+        return super().run(steps)
+
+    def page(self, cookie, view):
+        self.app.config.update(
+            PERMANENT_SESSION_LIFETIME=self.settings["lifetime"],
+            SESSION_REFRESH_EACH_REQUEST=self.settings["save always"],
+            SESSION_PERMANENT=self.settings["permanent"],
+            SESSION_SERIALIZATION_FORMAT=self.settings["format"],
+        )
+        first_tab = self.app.session_interface
+        self.app.session_interface = self._interface()
+        _, status, headers = run_wsgi_app(self.app, ENVIRON | {"HTTP_COOKIE": f"session={cookie}", "view": view})
+        self.app.session_interface = first_tab
+        return status, headers.get("Set-Cookie", "")
+
+    def _interface(self):
+        if self.cluster:
+            return SessionInterface(self.app, client=self.cluster.client)
+        return Reference(self, permanent=self.settings["permanent"], serialization_format=self.settings["format"])
