@@ -3,12 +3,19 @@
 Workers of two releases share a bucket during a deployment, so each value must be both read and written in this form.
 """
 
+import json
+import os
 import pickle
+import sys
+from functools import partial
 from hashlib import sha256
+from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 import starsessions
 from django.core.cache import CacheHandler
+from harness.releases import build_release
 from support.ipc_cluster import ipc_cluster
 from support.secured import token
 from support.websites import DjangoSite, FlaskSite, StarletteSite
@@ -145,3 +152,50 @@ def test_the_nodes_come_from_the_location_an_option_or_the_environment(cluster, 
     finally:
         for client in shared_clients.values():
             client.close()
+
+
+@pytest.fixture
+def old_worker(cluster):
+    """Return a function that calls a site or the cache in a process with release 0.8."""
+
+    def call(target, method, *arguments, **keywords):
+        print(json.dumps([target, method, arguments, keywords]), file=worker.stdin, flush=True)
+        return json.loads(worker.stdout.readline())
+
+    source = build_release("0.8").source  # The release's own environment has no web frameworks.
+    tests = Path(__file__).parents[1]
+    command = [sys.executable, tests / "compat/web_worker.py", cluster.address("a")]
+    environment = os.environ | {"PYTHONPATH": f"{source}{os.pathsep}{tests}"}
+    with Popen(command, env=environment, stdin=PIPE, stdout=PIPE, text=True) as worker:
+        assert worker.stdout.readline().startswith(str(source))
+        yield call
+
+
+@pytest.mark.parametrize("framework", SESSIONS)
+def test_workers_of_two_releases_share_sessions(framework, cluster, old_worker):
+    def change_during_logout(session):
+        session["cart"] = []
+        old("log_out", cookie)
+
+    old = partial(old_worker, framework.__name__)
+    new = framework(cluster)
+
+    for _, cookie, _ in old("write", user="eve"), new.write(user="eve"):
+        new.write(cookie, cart=["tea"])
+        assert old("read", cookie) == {"user": "eve", "cart": ["tea"]}
+
+        new.page(cookie, lambda session, cookie=cookie: old("write", cookie, cart=[*session["cart"], "milk"]))
+        assert new.read(cookie) == old("read", cookie) == {"user": "eve", "cart": ["tea", "milk"]}
+
+        new.page(cookie, change_during_logout)
+        assert new.read(cookie) == old("read", cookie) == {}
+
+
+def test_workers_of_two_releases_share_the_cache(cache, old_worker):
+    old_worker("cache", "set_many", {"visits": 1, "old": ["tea"]})
+    cache.set("new", ["milk"])
+
+    assert cache.incr("visits") == 2
+    assert old_worker("cache", "incr", "visits") == 3
+    assert cache.get("old") == ["tea"]
+    assert old_worker("cache", "get", "new") == ["milk"]
