@@ -41,11 +41,11 @@ class SoldOut(Exception):
 
 def create_buckets(db: Client) -> None:
     """Create the buckets. If they exist, only check their types, which the application's token also permits."""
-    # With quorums of one, customers can browse and fill their carts on either side of a network partition.
-    db.create_bucket("shop-sessions", conflict="lww", expiry_ms=SESSION_TTL, r=1, w=1, exist_ok=True)
+    # With quorums of one, carts accept changes on either side of a network partition.
     db.create_bucket("shop-carts", conflict="set", expiry_ms=CART_TTL, r=1, w=1, exist_ok=True)
     db.create_bucket("flags", conflict="lww", exist_ok=True)
-    # Stock and locks must be exact, so they need a majority.
+    # Sessions, stock and locks must be exact, so they need a majority.
+    db.create_bucket("shop-logins", consistency="linearizable", expiry_ms=SESSION_TTL, exist_ok=True)
     db.create_bucket("stock", consistency="linearizable", exist_ok=True)
     db.create_bucket("jobs", consistency="linearizable", exist_ok=True)
     try:
@@ -90,7 +90,7 @@ class Shop:
 
     def __init__(self, db: Client) -> None:
         self.flags = Flags(db)
-        self._sessions = db.bucket("shop-sessions", type=str)
+        self._sessions = db.bucket("shop-logins", type=str)
         self._carts = db.bucket("shop-carts", type=list[str])
         self._stock = db.bucket("stock")
         self._jobs = db.bucket("jobs", type=StockReport)
@@ -98,11 +98,14 @@ class Shop:
 
     def log_in(self, user: str) -> str:
         session = secrets.token_urlsafe()
-        self._sessions.put(session, user, w=2)  # A second copy, because the next request may read any replica.
+        self._sessions.put(session, user, if_absent=True)
         return session
 
+    def log_out(self, session: str) -> None:
+        self._sessions.delete(session)
+
     def user_of(self, session: str) -> str | None:
-        """Return the user of a session, and extend the session. Return None if it has expired."""
+        """Return the user of a session, and extend the session. Return None if it has ended."""
         user = self._sessions.get(session).value
         if user is not None:
             self._sessions.touch(session)

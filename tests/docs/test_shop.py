@@ -32,7 +32,10 @@ def test_a_partition_loses_no_cart_item_and_oversells_nothing(zdynamo_simulation
     cluster.split("ab", "c")
     db.put("gift-wrap", False, bucket="flags", w=2)
     majority.remove_from_cart("ada", "milk")
-    minority.add_to_cart(minority.user_of(session), "bread")
+    minority.add_to_cart(majority.user_of(session), "bread")
+    majority.log_out(session)
+    with pytest.raises(RequestError):
+        minority.user_of(session)
     assert majority.check_out("bob") == ["tea"] and majority.write_stock_report("a")
     for needs_majority in (lambda: minority.check_out("bob"), lambda: minority.write_stock_report("c")):
         with pytest.raises(RequestError):
@@ -42,6 +45,7 @@ def test_a_partition_loses_no_cart_item_and_oversells_nothing(zdynamo_simulation
     cluster.run(5_000)
     minority.flags.follow(idle_ms=1_000)
 
+    assert minority.user_of(session) is None
     assert majority.cart("ada") == minority.cart("ada") == ["bread", "tea"]
     with pytest.raises(example.SoldOut, match="tea"):
         minority.check_out("ada")
@@ -63,11 +67,11 @@ def buy(shop, user, item):
 @pytest.mark.zdynamo(nodes=1, partitions=4)
 def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynamo_simulation, capsys):
     db = zdynamo_simulation.client()
-    db.create_bucket("shop-sessions", conflict="lww", expiry_ms=example.SESSION_TTL)
+    db.create_bucket("shop-logins", consistency="linearizable", expiry_ms=example.SESSION_TTL)
     db.create_bucket("shop-carts", conflict="set", expiry_ms=example.CART_TTL)
     for name in ("stock", "jobs"):
         db.create_bucket(name, consistency="linearizable")
-    db.put("session", "ada", bucket="shop-sessions")
+    db.put("session", "ada", bucket="shop-logins")
     db.put("rice", "5", bucket="stock")
     db.put("report", {"counts": {"rice": "5"}, "fence": 1}, bucket="jobs")
     shop = example.Shop(db)
@@ -88,7 +92,7 @@ def test_a_shop_with_untyped_data_sells_without_a_history_and_can_add_one(zdynam
 
 @pytest.mark.slow
 def test_a_token_without_the_orders_bucket_can_still_sell(tmp_path):
-    narrow = secured.token(reads=("flags",), writes=("shop-sessions", "shop-carts", "stock", "jobs"))
+    narrow = secured.token(reads=("flags",), writes=("shop-logins", "shop-carts", "stock", "jobs"))
     with secured.secured_node(tmp_path) as address, Client(address, token=narrow, deadline_ms=SETUP_MS) as db:
         with Client(address, token=secured.token(writes=("*",)), deadline_ms=SETUP_MS) as operator:
             example.create_buckets(operator)
@@ -102,7 +106,7 @@ def test_a_token_without_the_orders_bucket_can_still_sell(tmp_path):
 def test_a_shop_that_starts_before_its_setup_exits_with_the_remedy(tmp_path, monkeypatch):
     with secured.secured_node(tmp_path) as address:
         monkeypatch.setenv("ZDYNAMO_NODES", address)
-        monkeypatch.setenv("ZDYNAMO_TOKEN", secured.token(writes=("shop-sessions",)))
+        monkeypatch.setenv("ZDYNAMO_TOKEN", secured.token(writes=("shop-logins",)))
 
         with pytest.raises(SystemExit, match=r"run `shop\.py setup`"):
             example.main()

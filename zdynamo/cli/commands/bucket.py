@@ -117,7 +117,7 @@ def create(
 
     Example: zdynamo bucket create locks --consistency linearizable
 
-    Example: zdynamo bucket create sessions --expiry 1h --conflict lww
+    Example: zdynamo bucket create sessions --expiry 1h --consistency linearizable
 
     Example: zdynamo bucket create carts --conflict set
 

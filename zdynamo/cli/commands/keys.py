@@ -55,7 +55,7 @@ def keys(
     With --json, each key is a JSON object on its own line. The last line contains the cursor for --after, which is null
     if the listing is complete.
 
-    Example: zdynamo keys --prefix session/ --limit 100
+    Example: zdynamo keys --prefix forecast/ --limit 100
 
     Example: zdynamo keys --bucket carts --hash 9f3c1a7be0d45528
     """

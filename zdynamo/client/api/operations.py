@@ -211,7 +211,7 @@ def touch(
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
-        client.touch("session:42", ttl_ms=60_000)
+        client.touch("forecast:42", ttl_ms=60_000)
     """
     bucket = self._bucket_or_default(bucket)
     request = make_touch(key, bucket, ttl_ms=ttl_ms, context=context, r=r, w=w)
@@ -250,7 +250,7 @@ def expire(
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
-        client.expire("session:42", 60_000)
+        client.expire("forecast:42", 60_000)
     """
     bucket = self._bucket_or_default(bucket)
     resolver = BucketResolver(self._driver(), bucket)
@@ -471,7 +471,7 @@ def delete_prefix(
         RequestError: A request failed. Deleted keys stay deleted. A new call also deletes the keys written since.
 
     Example:
-        client.delete_prefix("session:")
+        client.delete_prefix("forecast:")
     """
     bucket = self._bucket_or_default(bucket)
     check_key(prefix, name="prefix")
