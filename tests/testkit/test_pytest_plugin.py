@@ -206,6 +206,8 @@ def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:
 @pytest.mark.slow
 def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
+    assert PAGE.read_text().count("```python") == len(files)
+    del files["test_django"]  # The next test runs it.
     pytester.makepyfile(**files)
     tests = sum(text.count("def test_") for text in files.values())
     seeds = 10 - 1  # One example runs with ten seeds.
@@ -213,7 +215,17 @@ def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
     result = pytester.runpytest_inprocess()
 
     result.assert_outcomes(passed=tests + seeds)
-    assert PAGE.read_text().count("```python") == len(files)
+
+
+@pytest.mark.slow
+def test_the_django_example_passes_under_pytest_django(pytester: pytest.Pytester) -> None:
+    files = dict(FILE.findall(PAGE.read_text()))
+    settings = "SECRET_KEY = 'test'\nINSTALLED_APPS = ['django.contrib.auth', 'django.contrib.contenttypes']"
+    pytester.makepyfile(test_first=files["test_django"], test_second=files["test_django"], site_settings=settings)
+
+    result = pytester.runpytest_subprocess("-p", "pytest_django.plugin", "--ds=site_settings")
+
+    result.assert_outcomes(passed=2)
 
 
 @pytest.mark.slow

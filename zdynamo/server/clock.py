@@ -19,7 +19,9 @@ SHIFT = Struct("<q")  # The format of the offset file.
 
 
 def system_now() -> Now:
-    return Now(monotonic.now_ms(), time.time_ns() // 1_000_000)
+    # Under freezegun, `time_ns` gives an embedded node the real or the frozen time, depending on its stack depth.
+    wall_ns = time.time_ns() if monotonic.CLOCK is None else time.clock_gettime_ns(time.CLOCK_REALTIME)
+    return Now(monotonic.now_ms(), wall_ns // 1_000_000)
 
 
 def shifted_by(file: Path) -> Callable[[], Now]:

@@ -7,9 +7,14 @@ A Redis client may leave its window full while it sends a pipeline, so that port
 """
 
 import socket
+import sys
+import time
+from functools import partial
 from typing import Any
 
 import zmq
+
+from zdynamo.system.monotonic import CLOCK
 
 SILENCE_S = 5  # Between nodes and clients, which reconnect automatically.
 GATEWAY_SILENCE_S = 60  # HTTP and Redis clients may not reconnect, and get 30 s to resume reading.
@@ -31,6 +36,11 @@ HANDSHAKE_MS = 10_000  # The ZeroMQ handshake takes up to four round trips.
 
 POLLIN = int(zmq.POLLIN)  # Converting the enum on each use is slow.
 SOCKETS_MAX = 5_000  # Per context: four for each member of the largest cluster. ZeroMQ's default is 1,023.
+
+# pyzmq stores `monotonic()` in a C int at each poll. freezegun replaces that function with the frozen Unix time, which
+# overflows from 2038 on. Give pyzmq an equivalent clock that freezegun does not recognize, and that runs no bytecode.
+_poll_clock = partial(time.monotonic) if CLOCK is None else partial(time.clock_gettime, CLOCK)
+vars(sys.modules[zmq.zmq_poll.__module__])["monotonic"] = _poll_clock
 
 
 def new_context() -> "zmq.Context[Any]":

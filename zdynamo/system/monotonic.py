@@ -1,4 +1,7 @@
-"""The clock for timeouts. It never goes backwards, and it advances while the machine is suspended."""
+"""The clock for timeouts. It never goes backwards, and it advances while the machine is suspended.
+
+Except on Windows, it also keeps running in an application's tests under freezegun, which replaces `time.monotonic`.
+"""
 
 import time
 
@@ -9,6 +12,10 @@ CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTON
 
 def now_ns() -> int:
     return time.perf_counter_ns() if CLOCK is None else time.clock_gettime_ns(CLOCK)
+
+
+def now_s() -> float:
+    return now_ns() / 1e9
 
 
 def now_ms() -> int:

@@ -15,6 +15,7 @@ from zdynamo.errors import ConfigError
 from zdynamo.server.log import LEVELS, Log
 from zdynamo.server.server import Server
 from zdynamo.server.threads.router import NodeFailed
+from zdynamo.system import monotonic
 from zdynamo.system.processes import raise_file_limit
 from zdynamo.testkit.disk import MemoryDisk
 from zdynamo.testkit.probes import change_member, missing, states, topology_of
@@ -226,14 +227,14 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def _bound(self, config: Config, disk: MemoryDisk) -> Server:
         """Create the server, retrying while ZeroMQ releases the previous instance's addresses."""
-        end = time.monotonic() + RELEASE_S
+        end = monotonic.now_s() + RELEASE_S
         while True:
             try:
                 return Server(
                     config, self.context, disk.store, directory=disk.folder, create_log=Logging, spans=self._spans
                 )  # fmt: skip
             except ConfigError:
-                if time.monotonic() > end:
+                if monotonic.now_s() > end:
                     raise
             time.sleep(POLL_S)
 
@@ -280,9 +281,9 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         return tuple(self.address(name) for name in names or self._disks)
 
     def _wait(self, unmet_conditions: Callable[[], list[str]], within_s: float) -> None:
-        end = time.monotonic() + within_s
+        end = monotonic.now_s() + within_s
         while problems := unmet_conditions():
-            if time.monotonic() > end:
+            if monotonic.now_s() > end:
                 raise NotReady(f"timed out after {within_s} s: {'; '.join(problems)}")
             time.sleep(POLL_S)
 

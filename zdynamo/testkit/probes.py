@@ -1,7 +1,6 @@
 """Readiness probes and membership requests for in-process nodes."""
 
 import os
-import time
 from collections.abc import Iterator, Set
 from contextlib import closing
 from typing import Any, Literal
@@ -19,6 +18,7 @@ from zdynamo.protocol.client import (
     NodeDescription,
     Topology,
 )
+from zdynamo.system import monotonic
 
 TIMEOUT_S = 1.0  # Response timeout for a probe.
 RECOVERY_NOTICE = "are being compared with other owners"  # Identifies the notice of a recovering node.
@@ -31,8 +31,8 @@ def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> 
         dealer.connect(address)
         dealer.send(codec.encode(list(requests)))
         answers: list[ClientAnswer] = []
-        end = time.monotonic() + TIMEOUT_S
-        while len(answers) < len(requests) and dealer.poll(max(0.0, end - time.monotonic()) * 1000):
+        end = monotonic.now_s() + TIMEOUT_S
+        while len(answers) < len(requests) and dealer.poll(max(0.0, end - monotonic.now_s()) * 1000):
             answers += codec.decode_answers(dealer.recv())
         return answers
 

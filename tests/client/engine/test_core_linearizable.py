@@ -28,7 +28,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST
-from zdynamo.protocol.linearizable import version_context
+from zdynamo.protocol.linearizable import TIME_MS_MAX, version_context
 
 WALL_MS = 1_800_000_000_000
 INCREMENT = Mutate(bytes(16), "", 0, "exact", b"count", "increment", by=1)
@@ -47,7 +47,8 @@ class Driven:
 
     def __init__(self, buckets: tuple[ClusterBucket, ...] = (EXACT,), **options: int) -> None:
         self.now_ms = 0
-        self.core = ClientCore([A], client=CLIENT, wall_ms=lambda: WALL_MS + self.now_ms, **options)
+        self.epoch_ms = WALL_MS
+        self.core = ClientCore([A], client=CLIENT, wall_ms=lambda: self.epoch_ms + self.now_ms, **options)
         self.sent: list[Send] = []
         self.outcomes: list = []
         self.step(Answered(A, topology_with(*buckets)), Connected(A), Connected(B), Connected(C))
@@ -291,6 +292,20 @@ def test_a_stale_write_is_reissued_under_a_new_id_and_corrects_later_writes(offs
     assert len({first.request, reissued.request, later.request}) == 3
     assert (client.targets, reissued.attempt) == ([A, A, A], 1)
     assert (reissued.issued_ms, later.issued_ms) == (WALL_MS + offset_ms, WALL_MS + offset_ms + 30)
+
+
+@pytest.mark.parametrize("wrong_ms", [-TIME_MS_MAX, 0, 3 * WALL_MS, 2 * TIME_MS_MAX])
+def test_a_write_has_a_time_that_nodes_can_correct_however_far_the_clock_jumps(wrong_ms):
+    client = Driven()
+
+    for client.epoch_ms in (wrong_ms, WALL_MS):
+        client.submit(INCREMENT)
+        client.respond(Stale, WALL_MS)
+        client.respond(Mutated, 7, 1)
+
+    times_ms = [sent.message.issued_ms for sent in client.sent]
+    assert all(0 < time_ms < TIME_MS_MAX for time_ms in times_ms)
+    assert times_ms[1::2] == [WALL_MS, WALL_MS]
 
 
 def test_a_stale_retry_is_not_reissued_if_an_earlier_attempt_may_be_applied():

@@ -7,7 +7,6 @@ must not be applied when that node returns.
 """
 
 import os
-import time
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import repeat
@@ -24,7 +23,7 @@ from zdynamo.protocol.client import ClientRequest, Delete, DescribeNode, Get, Mo
 from zdynamo.security.curve import HANDSHAKE_FAILED, set_curve_client
 from zdynamo.security.tokens import OPEN, Credential
 from zdynamo.system.connections import CLIENT_CONNECT_MS, HEARTBEATS, bound_silence, set_options
-from zdynamo.system.monotonic import now_ms
+from zdynamo.system.monotonic import now_ms, now_s
 
 FRAME_BYTES = 2**20  # The target frame size.
 REQUEST_BYTES = 512  # Per-request overhead, overestimated to keep a frame's request count within the node's limit.
@@ -163,9 +162,9 @@ class Connection:
     def _transmit(self, message: bytes) -> bool:
         for _ in range(2):
             try:
-                if time.monotonic() >= self._announce_at_s:
+                if now_s() >= self._announce_at_s:
                     self.socket.send(pieces.ACCEPTS_PIECES, zmq.DONTWAIT | zmq.SNDMORE)
-                    self._announce_at_s = time.monotonic() + pieces.ANNOUNCE_MS / 1000
+                    self._announce_at_s = now_s() + pieces.ANNOUNCE_MS / 1000
                 self.socket.send(message, DONTWAIT)
             except zmq.Again:
                 self.socket.getsockopt(zmq.EVENTS)  # Lets the socket see a connection that has only just been made.

@@ -15,12 +15,12 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from sys import is_finalizing
-from time import monotonic
 from typing import Any
 
 from zdynamo.client.io.callbacks import TrackedFuture
 from zdynamo.client.io.completions import GRACE_MS, complete, overdue, wait_for_outcome
 from zdynamo.errors import DeadlineExceeded
+from zdynamo.system import monotonic
 from zdynamo.system.daemons import Daemon, current_thread, start_daemon
 from zdynamo.system.greenlets import is_gevent_active, new_queue, spawn_greenlet
 
@@ -42,7 +42,7 @@ class CallFuture(TrackedFuture):
         self.set_running_or_notify_cancel()
         self.within_ms = within_ms
         self.arrived: tuple[Callable[[Any], Any], Any] | None = None  # Under gevent, the read function and the outcome.
-        self._end_s = monotonic() + (within_ms + GRACE_MS) / 1000
+        self._end_s = monotonic.now_s() + (within_ms + GRACE_MS) / 1000
 
     @property
     def is_locked(self) -> bool:
@@ -54,7 +54,7 @@ class CallFuture(TrackedFuture):
     @property
     def is_over(self) -> bool:
         """True once the deadline and its grace period have passed."""
-        return monotonic() > self._end_s
+        return monotonic.now_s() > self._end_s
 
     def result(self, timeout: float | None = None) -> Any:
         """Return the result like `Future.result`. Raise DeadlineExceeded if the call is overdue."""
@@ -81,7 +81,7 @@ class CallFuture(TrackedFuture):
 
     def _wait(self, timeout: float | None) -> BaseException | None:
         """Wait for the call, and return its error if it has failed."""
-        left_s = max(0.0, self._end_s - monotonic())
+        left_s = max(0.0, self._end_s - monotonic.now_s())
         if timeout is not None and timeout < left_s:
             return super().exception(timeout)
         try:
@@ -147,7 +147,7 @@ class FutureQueue:
         if self._closed or is_finalizing() or not (self._workers or self._begin()):
             complete(future, read, outcome)  # No worker is available.
         else:
-            self._waiting[future] = monotonic()
+            self._waiting[future] = monotonic.now_s()
             self._arrived.put((future, read, outcome))
 
     def run(self, function: Callable[[Any], Any], argument: Any) -> None:
@@ -163,7 +163,7 @@ class FutureQueue:
         deferred_ms = self._deferred.check_workers() if self._deferred else None
         if is_idle:
             return deferred_ms
-        now_s = monotonic()
+        now_s = monotonic.now_s()
         if now_s >= self._check_at_s:
             self._check_at_s = now_s + BLOCKED_AFTER_S
             if now_s - self._workers[-1].busy_since_s >= BLOCKED_AFTER_S:
@@ -180,7 +180,7 @@ class FutureQueue:
     def join(self, timeout_s: float) -> None:
         """Wait for the active workers to stop, except one that has already been blocked for `timeout_s`."""
         for worker in self._workers[-1:]:
-            is_stuck = monotonic() - worker.busy_since_s >= timeout_s
+            is_stuck = monotonic.now_s() - worker.busy_since_s >= timeout_s
             if worker.thread and worker.thread is not current_thread() and not is_stuck:
                 worker.thread.join(timeout_s)
         if self._deferred and self._deferred._closed:
@@ -215,7 +215,7 @@ class FutureQueue:
                 else:
                     self._locked.append(arrived)
                 continue
-            worker.busy_since_s = monotonic()
+            worker.busy_since_s = monotonic.now_s()
             if self._should_defer(waited_s=worker.busy_since_s - self._waiting[future]):
                 future.callback_queue = self._deferred
                 complete(*arrived)

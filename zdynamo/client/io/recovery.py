@@ -8,12 +8,12 @@ import logging
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from time import monotonic
 
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Complete
+from zdynamo.system import monotonic
 
 RESTART_S = 0.1  # The pause after an error, whose cause may last. New calls wait for its end.
 REPORT_EVERY_S = 10.0  # For each class of error. Those in between are only raised to the callers.
@@ -39,8 +39,8 @@ class RecoveringDriver(Driver):
     def _fail_calls(self, error: BaseException) -> None:
         """Report an error, and fail the calls submitted so far. Calls that their callers make in response are kept."""
         self._has_failed = True
-        if monotonic() - self._reported_at_s.get(type(error), -math.inf) >= REPORT_EVERY_S:
-            self._reported_at_s[type(error)] = monotonic()
+        if monotonic.now_s() - self._reported_at_s.get(type(error), -math.inf) >= REPORT_EVERY_S:
+            self._reported_at_s[type(error)] = monotonic.now_s()
             with suppress(Exception):  # The calls must fail even if the log does.
                 self._report(error)  # First, because a failed call can end the program.
         while self._inbox:

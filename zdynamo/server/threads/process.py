@@ -6,7 +6,6 @@ next message, deadline or finished fsync.
 """
 
 import contextlib
-import time
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -147,7 +146,7 @@ class Processor:
         wait_ms = 0 if has_queues else max(0, min(wait_ms_max, due_ms - before_ms))
         ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.is_unchecked else None)
         self._client_links.is_unchecked = bool(self._from_clients.queues)  # The turn then reads only the queues.
-        woken_ms, self._woken_us = monotonic.now_ms(), time.monotonic_ns() // 1_000
+        woken_ms, self._woken_us = monotonic.now_ms(), monotonic.now_ns() // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
         incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
         self._polled_at_ms = woken_ms
@@ -172,7 +171,7 @@ class Processor:
             self._execute(outgoing)
         if woken_ms >= self._flush_due_ms:
             self._flush(woken_ms)
-        self._node.turns.add(time.monotonic_ns() // 1_000 - self._woken_us)
+        self._node.turns.add(monotonic.now_ns() // 1_000 - self._woken_us)
         self._node.store.dispatch_sync()
 
     def _read_control_channels(self, ready: set[Socket | int], incoming: Incoming) -> None:
@@ -353,7 +352,7 @@ class Processor:
             self._respond(outgoing.to_clients)
 
     def _respond(self, to_clients: dict[bytes, list[ClientAnswer]]) -> None:
-        sent_us = time.monotonic_ns() // 1_000
+        sent_us = monotonic.now_ns() // 1_000
         for client, responses in to_clients.items():
             self._node.request_statistics.on_responses(responses, sent_us)
             if self._node.traffic.samples:
