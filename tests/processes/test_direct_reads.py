@@ -6,10 +6,16 @@ from functools import partial
 from urllib.request import urlopen
 
 import pytest
+import zmq
 from harness.cluster import running_cluster, wait_until
+from harness.resources import MIB, processes_of
 
 from zdynamo import AsyncClient, Client
+from zdynamo.core.congestion import CONNECTION_BYTES_MAX
 from zdynamo.devtools.load import LoadGenerator
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import Get
+from zdynamo.system.addresses import endpoint
 
 
 @pytest.mark.slow
@@ -43,3 +49,33 @@ def test_both_clients_http_and_the_load_generator_read_directly() -> None:
         ):
             wait_until(partial(is_direct, read))
         asyncio.run(async_client.close())
+
+
+def test_a_client_that_reads_no_response_stays_within_the_response_budget() -> None:
+    size = 8 * MIB
+    with (
+        running_cluster("unread") as cluster,
+        Client(cluster.addresses, deadline_ms=30_000) as client,
+        zmq.Context() as context,
+        context.socket(zmq.DEALER) as socket,
+    ):
+        client.put("k", bytes(size), w=3)
+        topology = client.topology()
+        address = cluster.addresses[0]
+        node = processes_of(cluster)[0]
+        before = node.reset_peak()
+        socket.linger = 0
+        socket.rcvhwm = 1
+        socket.connect(endpoint(address))
+
+        def has_received(gets: int) -> bool:
+            return client.node_status(address).counters.get("gets", 0) >= gets
+
+        for number in range(1, 41):  # Each arrives in a separate turn, so that the node is never too busy to vote.
+            get = Get(number.to_bytes(16), topology.cluster, 30_000, "default", b"k", layout=topology.layout.number)
+            socket.send(codec.encode([get]))
+            wait_until(partial(has_received, number))
+
+        in_transit = 4  # The client's queue and the kernel's buffers hold at most this many responses.
+        assert 0 < client.node_status(address).counters["reads.direct"] <= CONNECTION_BYTES_MAX // size + in_transit
+        assert node.peak_bytes - before < 20 * size

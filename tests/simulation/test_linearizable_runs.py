@@ -149,6 +149,7 @@ def test_the_read_heavy_workload_completes_direct_reads_under_faults() -> None:
 
     assert list(done.check()) == []
     assert done.faults.log and done.coverage["direct reads"] >= 50
+    assert done.coverage["direct reads in batches"] and done.coverage["direct reads of large values"]
 
 
 @pytest.mark.slow

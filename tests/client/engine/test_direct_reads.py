@@ -4,10 +4,11 @@ import pytest
 from client.engine.test_core import GET, PUT, A, B, C, call, core_that_knows, question, submitted, topology
 from msgspec.structs import replace
 
+from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.direct_reads import IN_FLIGHT_MAX, LINEARIZABLE_IN_FLIGHT_MAX, WITNESS_WAIT_MS, paired_id
 from zdynamo.client.engine.events import Answered, Cancelled, Complete, Disconnected, Tick
 from zdynamo.client.engine.routing import MISSES_MAX, MISSES_PER_HIT, SUSPENDED_GETS
-from zdynamo.protocol.client import Absent, Get, GetDigest, Overloaded, Refused, Vote
+from zdynamo.protocol.client import Absent, Found, Get, GetDigest, Overloaded, Refused, SiblingValue, Vote
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.traces import packed
@@ -114,6 +115,30 @@ def test_misses_suspend_direct_reads_only_while_most_gets_miss(get):
 
     assert not any(is_ordinary(core, get) for _ in range(MISSES_PER_HIT))
     assert is_ordinary(core, get)
+
+
+@pytest.mark.parametrize(("size", "is_suspended"), [(100, False), (100_000, True)])
+def test_a_few_misses_suspend_direct_reads_if_they_discard_large_values(size, is_suspended):
+    core = new_core()
+
+    for _ in range(3):
+        read = Read(core, LINEARIZABLE_GET)
+        read.result = Found(read.call.id, siblings=(SiblingValue("", bytes(size), written_ms=0),), context=b"")
+        read.witness_refuses()
+        assert is_fallback(read.primary_votes())
+        core.step(Answered(A, read.result), 0)
+
+    assert is_ordinary(core, LINEARIZABLE_GET) == is_suspended
+
+
+@pytest.mark.parametrize(
+    ("get", "keys", "digests"), [(GET, 8, 8), (GET, 9, 0), (LINEARIZABLE_GET, 16, 16), (LINEARIZABLE_GET, 17, 0)]
+)
+def test_only_small_batches_are_read_directly(get, keys, digests):
+    sends = new_core().step(Batch([get] * keys, read=list, deadline_ms=1_000, due_ms=1_000), 0)
+
+    kinds = [type(each.message) for each in sends]
+    assert (kinds.count(Get), kinds.count(GetDigest)) == (keys, digests)
 
 
 def test_linearizable_gets_stay_direct_beside_more_calls_than_ordinary_gets():

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, get, layout_changing, member, put, request_id, responses, view
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
-from zdynamo.core.congestion import SMALL_BYTES
+from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
 from zdynamo.core.coordinator.direct_reads import BUSY_MS, TURN_FRAMES_MAX
 from zdynamo.core.events import FromClients, Send, ViewChanged
 from zdynamo.keyspace import partition_of
@@ -91,11 +91,22 @@ def test_a_recovering_owner_abstains():
     assert abstains(node)
 
 
-def test_a_record_that_counts_against_the_response_budget_is_coordinated():
+def test_large_results_are_sent_only_within_the_response_budget():
     node = new_node()
-    node.submit(put(value=bytes(SMALL_BYTES)))
+    node.submit(put(value=bytes(2 * SMALL_BYTES)))
+    node.node.congestion.clients.queued[b"client"] = CONNECTION_BYTES_MAX - 3 * SMALL_BYTES
 
-    assert abstains(node)
+    replies = responses(node.submit(*(get(number, layout=1) for number in range(10, 14))))
+
+    assert list(map(type, replies)) == [Vote, Vote, Overloaded, Overloaded]
+
+
+def test_a_witness_needs_no_response_budget():
+    node = new_node()
+    node.submit(put(value=bytes(2 * SMALL_BYTES)))
+    node.node.congestion.clients.queued[b"client"] = CONNECTION_BYTES_MAX
+
+    assert list(map(type, responses(node.submit(DIGEST)))) == [Vote]
 
 
 def test_a_larger_quorum_is_coordinated():

@@ -3,6 +3,7 @@
 import pytest
 from support.owners import BUCKET, KEY, Owners
 
+from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
 from zdynamo.core.coordinator.direct_reads import TURN_FRAMES_MAX
 from zdynamo.core.events import FromClients, FromPeer
 from zdynamo.protocol.client import Found, Get, GetDigest, Vote
@@ -51,6 +52,16 @@ def test_present_absent_and_deleted_keys_need_no_peer_message():
 
     assert [read_directly(owners, "a", "c", key) for key in (b"k", b"absent", b"deleted")] == [b"x", None, None]
     assert owners.in_flight == []
+
+
+@pytest.mark.parametrize(("congested", "is_direct"), [("a", False), ("b", True)], ids=["primary", "witness"])
+def test_a_large_value_needs_the_response_budget_of_the_primary_only(congested, is_direct):
+    owners = written()
+    value = bytes(2 * SMALL_BYTES)
+    owners.run(owners.put("a", value), "abc")
+    owners.nodes[congested].congestion.clients.queued[b"client"] = CONNECTION_BYTES_MAX
+
+    assert read_directly(owners, "a", "b") == (value if is_direct else MISS)
 
 
 def test_a_get_counts_once_with_its_fallback():

@@ -10,7 +10,7 @@ from support.nodes import LoneNode, get, put
 
 from zdynamo.client.io.connection import Connection
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import DescribeNode, Done, Found, Overloaded, SiblingValue
+from zdynamo.protocol.client import DescribeNode, Done, Found, Overloaded, SiblingValue, Vote
 from zdynamo.protocol.pieces import STALL_MS, WINDOW_BYTES, split
 from zdynamo.server.net.client_links import CONNECTION_BYTES_MAX, TRACKED_BYTES, ClientLinks, charge_age
 from zdynamo.server.net.intake import MESSAGE_BYTES, Intake
@@ -134,11 +134,15 @@ def test_a_request_without_a_deadline_is_never_late():
     assert charge_age([request], age_ms=60_000, waited_ms=60_000) == ([request], [])
 
 
-@pytest.mark.parametrize(("spare_bytes", "response"), [(1, Found), (0, Overloaded)])
-def test_a_client_with_too_many_unsent_bytes_loses_reads_but_no_acknowledgements(spare_bytes, response):
+@pytest.mark.parametrize(
+    ("spare_bytes", "is_vote", "response"), [(1, False, Found), (0, False, Overloaded), (0, True, Overloaded)]
+)
+def test_a_client_with_too_many_unsent_bytes_loses_reads_but_no_acknowledgements(spare_bytes, is_vote, response):
     node = LoneNode().node
     node.congestion.clients.queued[b"slow"] = 2 * CONNECTION_BYTES_MAX - spare_bytes
     found = Found(get(1).request, b"", (SiblingValue("", bytes(TRACKED_BYTES), 0),))
+    if is_vote:
+        found = Vote(found.request, "a", version=(), result=found)
     with (
         leak_checked_context() as context,
         external_socket(context, zmq.ROUTER) as socket,

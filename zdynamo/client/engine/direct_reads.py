@@ -5,7 +5,8 @@ a *vote*, the version of its copy. Two equal votes are a quorum. Every other cas
 an ordinary get, which also repairs the copies. `core/coordinator/direct_reads.py` decides whether a node may vote.
 
 Most misses concern one key, and affect no other get. Direct reads are suspended only if the client or the witness is
-busy, if the witness is late, or while over three quarters of the gets miss.
+busy, if the witness is late, or while over three quarters of the gets miss. A miss that discards a large value
+counts several times, because the value is sent again.
 """
 
 from collections.abc import Collection
@@ -34,6 +35,9 @@ from zdynamo.protocol.traces import is_sampled
 
 IN_FLIGHT_MAX = 16  # With more calls in flight, batching at a coordinator costs less.
 LINEARIZABLE_IN_FLIGHT_MAX = 64  # These gets go to the first owners of their keys, so their batches are smaller.
+BATCH_MAX = 8  # The gets of a larger batch cost less at a coordinator.
+LINEARIZABLE_BATCH_MAX = 16  # Each first owner would run a separate round for these.
+BYTES_PER_MISS = 2 * 2**10  # A miss counts once more for each this many bytes of values that it discards.
 WITNESS_WAIT_MS = 20  # If the witness is this much slower than the primary, the client falls back.
 
 
@@ -74,13 +78,19 @@ class DirectRead(Struct):
         elif type(second) is Vote and first.node != second.node and first.version == second.version and first.result:
             self.suspension.on_hit()
             return first.result
-        self.suspension.on_miss()
+        discarded = first.result.siblings if first and type(first.result) is Found else ()
+        self.suspension.on_miss(weight=1 + sum(len(each.value) for each in discarded) // BYTES_PER_MISS)
         return replace(self.get, layout=0, follows_vote=first is not None)
 
 
 def paired_id(request: bytes) -> bytes:
     """Convert between the IDs of a get and of its digest request, which differ in an unused bit of the counter."""
     return b"%b%c%b" % (request[:8], request[8] ^ 0x40, request[9:])
+
+
+def is_large_batch(requests: Collection[ClientRequest], *, is_linearizable: bool) -> bool:
+    """Return True if a batch has too many requests for direct reads."""
+    return len(requests) > (LINEARIZABLE_BATCH_MAX if is_linearizable else BATCH_MAX)
 
 
 def begin_direct_read(

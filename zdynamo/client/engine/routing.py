@@ -78,8 +78,8 @@ class Suspension(Struct):
         if self.misses:
             self.misses = max(0, self.misses - MISSES_PER_HIT)
 
-    def on_miss(self) -> None:
-        self.misses = min(MISSES_MAX, self.misses + 1)
+    def on_miss(self, weight: int = 1) -> None:
+        self.misses = min(MISSES_MAX, self.misses + weight)
         if self.misses == MISSES_MAX:
             self.begin()
 

@@ -68,7 +68,7 @@ class LinearizableRequests(Service):
         command = Command(origin, message.request, key, partition, due_ms)
         if not self._proposer.can_propose(partition):
             return self._forward_to_voters(command, message, hops)
-        if type(message) is Get and type(origin) is bytes and (vote := self._vote(message, key, partition)):
+        if type(message) is Get and type(origin) is bytes and (vote := self._vote(origin, message, key, partition)):
             return [Reply(origin, vote, after=0)]
         owners = self._placement.readers[partition]
         if _may_relay(origin, hops, owners):
@@ -77,7 +77,7 @@ class LinearizableRequests(Service):
             return self._propose(command, message)
         return self._route(command, message, hops)
 
-    def _vote(self, get: Get, key: bytes, partition: int) -> Vote | None:
+    def _vote(self, client: bytes, get: Get, key: bytes, partition: int) -> Vote | None:
         """Return the result of a direct read, which a second owner must confirm, or None if it needs a proposal."""
         if not get.layout or self._direct_reads.is_busy or self._placement.readers[partition][0] != self._placement.me:
             return None
@@ -91,9 +91,9 @@ class LinearizableRequests(Service):
             return None
         if register.expires_ms and (register.has_expired(self._clock.wall_ms) or not self._clock.is_trusted):
             return None
+        if not self._direct_reads.admit_result(client, len(register.value)):
+            return None
         self._counters["linearizable.reads"] += 1
-        self._counters["reads.direct"] += 1
-        self._pending.record_immediate_response()
         return Vote(get.request, self._placement.me, version, read(register, key, get.request))
 
     def _route(self, command: Command, message: DataRequest, hops: int) -> list[Effect]:

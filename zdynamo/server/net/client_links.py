@@ -10,12 +10,21 @@ from typing import Any
 import zmq
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, LARGE_BYTES, RETRY_READ_MS
-from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.legacy_retries import has_waited_too_long
 from zdynamo.core.node import Node
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, Found, KeysListed, KeysSurveyed, Overloaded, Refused
+from zdynamo.protocol.client import (
+    LATE,
+    ClientAnswer,
+    ClientRequest,
+    Found,
+    KeysListed,
+    KeysSurveyed,
+    Overloaded,
+    Refused,
+    Vote,
+)
 from zdynamo.protocol.pieces import ANNOUNCE_MS, PIECE_BYTES, Piece, PieceReceiver, after_transit, decode_piece, split
 from zdynamo.server.threads.channels import NOW, Socket, send_parts
 
@@ -112,7 +121,7 @@ class ClientLinks:
 
     def _shed_reads(self, answers: list[ClientAnswer]) -> bytes:
         """Encode the responses with `Overloaded` in place of each read result."""
-        reads = Found | KeysListed | KeysSurveyed
+        reads = Found | Vote | KeysListed | KeysSurveyed
         shed = [Overloaded(each.request, RETRY_READ_MS) for each in answers if isinstance(each, reads)]
         self._counters["requests.overloaded"] += len(shed)
         return codec.encode([*shed, *(each for each in answers if not isinstance(each, reads))])

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from msgspec import msgpack
 
 from zdynamo.client.engine.outcomes import Outcome
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.records.register import SEQUENCE_BITS, TIME_BYTES, Register, decode_register, issued_ms_of
@@ -121,13 +122,16 @@ class RegisterObserver:
             self._check_majority(partition_of_storage_key(found[0][0]))
             self._check_synced(*found[-1])
 
-    def on_outcome(self, key: bytes, outcome: Outcome, called_ms: int) -> None:
+    def on_outcome(self, key: bytes, outcome: Outcome, called_ms: int, is_batched: bool = False) -> None:
         """Count and check a call on a storage key, if its client has returned the result of a vote."""
         if not isinstance(outcome, Found | Absent):
             return
         vote = self._votes.pop(outcome.request, None)
         if vote and vote.result is outcome:
             self.counts["direct reads"] += 1
+            self.counts["direct reads in batches"] += is_batched
+            if isinstance(outcome, Found) and len(outcome.siblings[0].value) > SMALL_BYTES:
+                self.counts["direct reads of large values"] += 1
             self.on_answer(outcome)
             if (digest := vote.version[0]) != digest_of(b""):  # Otherwise, the key has no register.
                 self._check_direct_read(key, digest, called_ms)

@@ -23,10 +23,11 @@ from zdynamo.client.api.linearizable import (
 )
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
-from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.values import encode_value
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import GROUP_END, partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
@@ -55,6 +56,8 @@ STOCK_MAX = 2  # Small, so that increments often reach a bound.
 IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
 TTLS_MS = (50, 300, 1_500)
 READER_THINK_MS = 20
+BATCH_RATIO = 0.1  # The share of a reader's actions that read several keys in one batch.
+BATCH_CLIENT = "batch"  # The client of those gets in the history.
 
 
 class LinearizablePlan(Struct, kw_only=True):
@@ -71,6 +74,7 @@ class LinearizablePlan(Struct, kw_only=True):
     deadlines_ms: tuple[int, ...] = (150, 400, 1_000)
     ttls_ms: tuple[int, ...] = TTLS_MS  # of new values
     ttl_ratio: float = 0.15  # the share of new values that expire
+    put_bytes: int = 0  # The values of unconditional puts are padded to this size.
     is_ordinary: bool = False  # Use only the operations that an eventually consistent bucket also accepts.
 
     @property
@@ -94,6 +98,7 @@ READ_HEAVY = LinearizablePlan(
     think_ms=400,
     deadlines_ms=(40, 150, 400),
     ttl_ratio=0.3,
+    put_bytes=SMALL_BYTES + 1,
     hot_keys=tuple(b"hot-%d" % number for number in range(8)),
 )
 
@@ -113,7 +118,7 @@ class LinearizableWorkload:
         self.numbers = count(1)
         self.scripts = Scripts(simulation)
         self.scripts.beat_ms = plan.beat_ms
-        self.on_outcome: Callable[[bytes, Outcome, int], None] = lambda storage_key, outcome, called_ms: None
+        self.on_outcome: Callable[[bytes, Outcome, int, bool], None] = lambda key, outcome, called_ms, is_batched: None
 
     def begin(self, for_ms: int, cluster: str) -> None:
         """Start the sessions. After `for_ms`, each stops when its current action completes."""
@@ -137,9 +142,10 @@ class LinearizableWorkload:
 
     def start(self, steps: Steps, driver: UnreliableDriver, client: str) -> None:
         """Run a script to its end, and record its operations on the bucket."""
-        self.scripts.start(steps, driver, partial(self._on_call, client))
+        self.scripts.start(steps, driver, partial(self.on_call, client))
 
-    def _on_call(self, client: str, request: ClientRequest) -> Callable[[Outcome], None]:
+    def on_call(self, client: str, request: ClientRequest) -> Callable[[Outcome], None]:
+        """Note the start of a call, and return the function that records its outcome."""
         called = self.recorder.now()
         name = f"{client}, listing" if isinstance(request, ListKeys | SurveyKeys) else client
 
@@ -147,7 +153,7 @@ class LinearizableWorkload:
             returned = self.recorder.now()
             for each, answer in self._seen(request, outcome):
                 self.recorder.calls.append(RecordedCall(name, each, called, returned, answer))
-                self.on_outcome(self._storage_key(each.key), answer, int(called))
+                self.on_outcome(self._storage_key(each.key), answer, int(called), client == BATCH_CLIENT)
 
         return record
 
@@ -223,7 +229,14 @@ class _Session:
     def reads(self) -> Steps:
         while self._simulation.time_ms < self._workload.until_ms:
             yield Pause(1 + self._random.random() * READER_THINK_MS)
-            yield from self._read()
+            yield from self._read_batch() if self._random.random() < BATCH_RATIO else self._read()
+
+    def _read_batch(self) -> Steps:
+        gets: list[ClientRequest] = [make_get(key, BUCKET) for key in self._random.sample(self._hot_keys, k=3)]
+        recorders = [self._workload.on_call(BATCH_CLIENT, get) for get in gets]
+        outcomes = yield Batch(gets, read=list, deadline_ms=self._random.choice(self._workload.plan.deadlines_ms))
+        for record, outcome in zip(recorders, outcomes, strict=True):
+            record(outcome)
 
     def _read(self) -> Steps:
         key = self._random.choice((*self._hot_keys, *self._workload.plan.keys))
@@ -231,7 +244,8 @@ class _Session:
             yield self._call(make_get(key, BUCKET))
 
     def _put(self) -> Steps:
-        yield self._call(make_put(self._hot_key(), self._unique(), BUCKET, ttl_ms=self._ttl_ms()))
+        value = self._unique(size=self._workload.plan.put_bytes)
+        yield self._call(make_put(self._hot_key(), value, BUCKET, ttl_ms=self._ttl_ms()))
 
     def _create(self) -> Steps:
         yield self._call(make_put(self._hot_key(), self._unique(), BUCKET, ttl_ms=self._ttl_ms(), if_absent=True))
@@ -364,5 +378,5 @@ class _Session:
         plan = self._workload.plan
         return self._random.choice(plan.ttls_ms) if self._random.random() < plan.ttl_ratio else None
 
-    def _unique(self) -> tuple[str, bytes]:
-        return encode_value(f"v{next(self._workload.numbers)};")
+    def _unique(self, size: int = 0) -> tuple[str, bytes]:
+        return encode_value(f"v{next(self._workload.numbers)};".rjust(size, "."))
