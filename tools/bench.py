@@ -33,6 +33,7 @@ Run a benchmark. Use an otherwise idle machine.
   locks         records and memory left behind by locks
   watch         watch latency compared with etcd, and the cost of idle and stopped watches
   ranges        the latest 20 keys of a group, compared with etcd
+  page-cost     latency and CPU time of web pages, compared with Redis and PostgreSQL
   grow          effect of a joining node on clients
   refill        effect of recovering a lost disk on clients
   drain         effect of hinted handoff on clients
@@ -55,7 +56,7 @@ MODULES = [
     "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions",
     "open_loop.service_level", "open_loop.overload", "balance", "scale", "cluster_size.capacity",
     "cluster_size.double", "failures.availability", "failures.web_sessions", "failures.web_outages", "wide_area.sites",
-    "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "rebalance.grow",
+    "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "web.page_cost", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
     "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
 ]  # fmt: skip

@@ -146,7 +146,7 @@ CHAPTERS = {  # The sections of each chapter, in the order of the page.
     "Failures": ("availability", "web", "web-outages", "linearizable-faults", "detection"),
     "Throughput": (
         "peers", "gets", "everyday", "linearizable", "batching", "ranges", "watch", "counters", "engines",
-        "workloads", "sizes", "capacity-model", "capacity",
+        "workloads", "sizes", "capacity-model", "capacity", "page-cost",
     ),
     "Sites": ("sites",),
     "Background work under load": ("service-level", "sessions", "scrub"),

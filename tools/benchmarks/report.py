@@ -47,7 +47,7 @@ from benchmarks.redis_gateway import (
     writers,
 )
 from benchmarks.systems import fsync_delay
-from benchmarks.tables import TABLES, everyday, gets, throughput
+from benchmarks.tables import TABLES, everyday, gets, pages, throughput
 from benchmarks.tables.table import Measure
 from benchmarks.volume import volume
 from benchmarks.watches import watch
@@ -75,6 +75,7 @@ REQUIRED_PROGRAMS = [  # The section, the option that specifies the executable, 
     ("sentinel", "redis", "redis-server"),
     ("web", "redis", "redis-server"),
     ("web-outages", "redis", "redis-server"),
+    ("page-cost", "redis", "redis-server"),
     ("redis", "redis", "redis-server"),
     ("import", "redis", "redis-server"),
 ]
@@ -185,6 +186,7 @@ def measure_section(name: str, options: Options) -> Section:
             "ranges": partial(throughput.range_reads, etcd=_etcd(options)),
             "everyday": partial(everyday.beside_etcd, etcd=_etcd(options)),
             "gets": partial(gets.compare, etcd=_etcd(options), baseline=options.baseline),
+            "page-cost": partial(pages.compare, redis=_redis(options), baseline=options.baseline),
         }
         measure = with_options.get(name, table.measure)
         return Section(environment, rounds, seconds, measure(rounds, seconds))
@@ -196,6 +198,10 @@ def measure_section(name: str, options: Options) -> Section:
 
 def _etcd(options: Options) -> str:
     return [*options.etcd, "etcd"][0]
+
+
+def _redis(options: Options) -> str:
+    return [*options.redis, "redis-server"][0]
 
 
 def _measure_open_loop(name: str, options: Options, environment: str) -> Section:
@@ -213,7 +219,7 @@ def _measure_open_loop(name: str, options: Options, environment: str) -> Section
 def _measure_comparison(name: str, options: Options, environment: str) -> Section:
     """Measure a section that saves the whole result of its tool."""
     etcd = _etcd(options)
-    redis = [*options.redis, "redis-server"][0]
+    redis = _redis(options)
     if name == "availability":
         faults = availability.Options(systems=["ordinary", "etcd-leader", "etcd-follower"], rounds=1, etcd=etcd)
         return Section(environment, faults.rounds, faults.seconds, availability=availability.run(faults))
@@ -232,8 +238,8 @@ def _measure_comparison(name: str, options: Options, environment: str) -> Sectio
         clients = sentinel_clients.Options(rounds=options.rounds, redis=redis)
         return Section(environment, clients.rounds, clients.seconds, sentinel=sentinel_clients.run(clients))
     if name == "web":
-        pages = web_sessions.run(web_sessions.Options(rounds=options.rounds, redis=redis))
-        return Section(environment, options.rounds, seconds=0.0, web=pages)
+        web = web_sessions.run(web_sessions.Options(rounds=options.rounds, redis=redis))
+        return Section(environment, options.rounds, seconds=0.0, web=web)
     if name == "web-outages":
         outages = web_outages.run(web_outages.Options(rounds=options.rounds, redis=redis))
         return Section(environment, options.rounds, seconds=0.0, outages=outages)

@@ -1,0 +1,1 @@
+"""The cost of a web page with each session store and cache."""
