@@ -12,16 +12,18 @@ from pathlib import Path
 from struct import Struct
 
 from zdynamo.core.events import Now
-from zdynamo.system import monotonic
+from zdynamo.system.monotonic import CLOCK, now_ms
 
 TEST_CLOCK = "TEST_ZDYNAMO_CLOCK"
 SHIFT = Struct("<q")  # The format of the offset file.
 
 
 def system_now() -> Now:
+    if CLOCK is None:
+        return Now(now_ms(), time.time_ns() // 1_000_000)
     # Under freezegun, `time_ns` gives an embedded node the real or the frozen time, depending on its stack depth.
-    wall_ns = time.time_ns() if monotonic.CLOCK is None else time.clock_gettime_ns(time.CLOCK_REALTIME)
-    return Now(monotonic.now_ms(), wall_ns // 1_000_000)
+    # `now_ms` is inlined, because every iteration reads the clocks.
+    return Now(time.clock_gettime_ns(CLOCK) // 1_000_000, time.clock_gettime_ns(time.CLOCK_REALTIME) // 1_000_000)
 
 
 def shifted_by(file: Path) -> Callable[[], Now]:

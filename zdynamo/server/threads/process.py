@@ -146,7 +146,8 @@ class Processor:
         wait_ms = 0 if has_queues else max(0, min(wait_ms_max, due_ms - before_ms))
         ready = self._readiness.wait(wait_ms, sent_on=self._clients if self._client_links.is_unchecked else None)
         self._client_links.is_unchecked = bool(self._from_clients.queues)  # The turn then reads only the queues.
-        woken_ms, self._woken_us = monotonic.now_ms(), monotonic.now_ns() // 1_000
+        self._woken_us = monotonic.now_ns() // 1_000
+        woken_ms = self._woken_us // 1_000
         fresh = 0 < woken_ms - before_ms <= wait_ms + LATE_MS  # The poll blocked, so its messages have just arrived.
         incoming = Incoming(self._backlog.waited_ms(self._polled_at_ms, woken_ms, fresh=fresh))
         self._polled_at_ms = woken_ms
