@@ -37,6 +37,7 @@ from zdynamo.protocol.background import (
 )
 from zdynamo.protocol.client import (
     DISK_FULL,
+    LATE,
     NOT_EMPTY,
     NOT_JOINED,
     NOT_LINEARIZABLE,
@@ -783,12 +784,13 @@ def test_a_hostile_frame_is_malformed(decode: Callable[[bytes], object], bomb: b
 
 
 def test_the_texts_that_other_releases_act_on_never_change() -> None:
-    assert [NOT_JOINED, OTHER_CLUSTER, NOT_LINEARIZABLE, NOT_EMPTY, DISK_FULL, FENCED] == [
+    assert [NOT_JOINED, OTHER_CLUSTER, NOT_LINEARIZABLE, NOT_EMPTY, DISK_FULL, LATE, FENCED] == [
         "this node has not joined a cluster yet: its seeds do not answer, or it is still looking for one",
         "this node is of cluster ",
         "bucket {} is not linearizable",
         "must start empty",
         "(storage.disk_free_min)",
+        "the request may have waited too long while this node was paused or overloaded: send it again",
         "the node was removed from the cluster or replaced",
     ]
 

@@ -44,9 +44,9 @@ class Cluster:
         self.step(self.cores[client], put)
         return put
 
-    def put_many(self, keys, deadline_ms=5_000, **options):
+    def put_many(self, keys, deadline_ms=5_000):
         requests = [self._request(key) for key in keys]
-        batch = Batch(requests, read=list, deadline_ms=deadline_ms, due_ms=self.now_ms + deadline_ms, **options)
+        batch = Batch(requests, read=list, deadline_ms=deadline_ms, due_ms=self.now_ms + deadline_ms)
         self.step(self.cores[0], batch)
         return batch
 

@@ -7,7 +7,8 @@ import pytest
 
 from zdynamo import Client
 from zdynamo.client.engine.calls import Call
-from zdynamo.client.engine.outcomes import answer_of, raw_outcome
+from zdynamo.client.engine.flow.window import WINDOW
+from zdynamo.client.engine.outcomes import NOT_STARTED, answer_of, raw_outcome
 from zdynamo.errors import RequestError
 from zdynamo.protocol.client import Absent, Found, Mutate, Mutated
 from zdynamo.testkit import simulate
@@ -35,7 +36,10 @@ def put(bucket, key=b"k"):
 
 
 def submit(bucket, request, *, fails_fast=True):
-    return bucket.client._submit(Call(request, read=raw_outcome, deadline_ms=bucket.deadline_ms, fails_fast=fails_fast))
+    call = Call(request, read=raw_outcome, deadline_ms=bucket.deadline_ms)
+    if fails_fast:
+        call.fails_fast_at_ms = 0
+    return bucket.client._submit(call)
 
 
 def failure_ms(sim, bucket):
@@ -78,6 +82,21 @@ def test_only_the_first_request_waits_for_an_outage(fault, names):
     assert first_ms > 4_000
     assert sum(later_ms) < 500
     assert isinstance(put(bucket), Mutated)
+
+
+@slow
+@pytest.mark.parametrize("names", ["ab", "abc"])
+def test_a_bulk_call_waits_for_an_outage_for_one_deadline_and_stops_after_one_batch(names):
+    sim = cluster()
+    bucket = store(sim.client(), deadline_ms=1_000)
+    put(bucket)
+    inject(sim, "kill", names)
+    began_ms = sim.time_ms
+
+    outcomes = bucket.client._run(bucket.send_many([bucket.make_get(b"%d" % number) for number in range(3 * WINDOW)]))
+
+    assert 1_000 <= sim.time_ms - began_ms < 1_300
+    assert outcomes[WINDOW:] == [NOT_STARTED] * 2 * WINDOW
 
 
 def test_an_idle_worker_remembers_an_outage_and_other_calls_still_wait():
@@ -173,6 +192,22 @@ def test_a_write_that_fails_fast_reports_whether_it_may_be_applied(fault, names)
     assert failed[True]
     assert failed[False] or fault == "none"
     assert not any(bucket.client.get(key, bucket="web") for key in failed[False])
+
+
+@slow
+def test_requests_that_fail_fast_survive_a_pause_of_all_nodes():
+    sim = cluster(nodes=1, partitions=1)
+    bucket = store(sim.client())
+    put(bucket)
+    sim.pause("a")
+    call = submit(bucket, make_put(bucket, b"k"))
+
+    sim.run(3_000)
+    with sim.trace("requests") as messages:
+        sim.resume("a")
+        assert isinstance(call.result(), Mutated)
+
+    assert "Refused" in [message.kind for message in messages]
 
 
 def overload(*, fails_fast, seed=0):

@@ -294,7 +294,7 @@ class Client(BaseClient[V, N]):
         submission.completion = outcomes.put
         driver.submit(submission)
         try:
-            outcome = _wait_while_renewed(outcomes, submission)
+            outcome = wait_for_outcome(outcomes, submission.deadline_ms)
         except BaseException:
             self._cancel(submission, driver)
             raise
@@ -376,14 +376,3 @@ class Keys(Iterator[bytes]):
     def cursor(self) -> str:
         """A cursor that `keys(after=...)` accepts, in any process, to resume after the last key returned."""
         return self._listing.cursor
-
-
-def _wait_while_renewed(outcomes: "SimpleQueue[Any]", submission: Submission[Any]) -> Any:
-    """Wait for an outcome for as long as the I/O thread renews the submission's deadline. Raises: DeadlineExceeded."""
-    while True:
-        due_ms = submission.due_ms
-        try:
-            return wait_for_outcome(outcomes, submission.deadline_ms)
-        except DeadlineExceeded:
-            if submission.due_ms == due_ms:
-                raise

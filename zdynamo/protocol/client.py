@@ -399,6 +399,7 @@ OTHER_CLUSTER = "this node is of cluster "  # The beginning.
 NOT_LINEARIZABLE = "bucket {} is not linearizable"  # The beginning, with the name in single quotes.
 NOT_EMPTY = "must start empty"  # Anywhere in the refusal to create a bucket that has records.
 DISK_FULL = "(storage.disk_free_min)"  # Anywhere.
+LATE = "the request may have waited too long while this node was paused or overloaded: send it again"
 
 
 class Refused(Struct, array_like=True, tag=6, frozen=True):

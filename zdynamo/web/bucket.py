@@ -16,7 +16,10 @@ from zdynamo.client.api.update import StepsTo
 from zdynamo.client.api.validation import UNSENT, check_bucket, check_deadline, make_get
 from zdynamo.client.base import BaseClient, _flatten
 from zdynamo.client.engine.calls import Batch, Call, Submission, T
-from zdynamo.client.engine.outcomes import Outcome, raw_outcome
+from zdynamo.client.engine.flow.control import WEIGHT_BYTES
+from zdynamo.client.engine.flow.limits import value_bytes_of
+from zdynamo.client.engine.flow.window import SERVED, WINDOW
+from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, is_unavailable, raw_outcome
 from zdynamo.errors import ConfigError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_integer
@@ -27,6 +30,8 @@ from zdynamo.system.addresses import NODES_VARIABLE, parse_addresses
 from zdynamo.web.outages import wait_once
 
 C = TypeVar("C", bound=BaseClient)
+
+BATCH_MS_PER_KEY = 100  # A batch may take this long for each key and each `WEIGHT_BYTES`, even beyond the deadline.
 
 # One client for each class, list of nodes and token. Django creates a cache backend for each thread, and under ASGI for
 # each request. After a fork, a client opens new connections automatically.
@@ -89,8 +94,17 @@ class Bucket(Generic[C]):
         return self.run(self._submit(Call(request, read=raw_outcome, deadline_ms=self.deadline_ms)))
 
     def send_many(self, requests: list[ClientRequest]) -> StepsTo[list[Outcome]]:
-        """Return the outcomes of concurrent requests, in order. Raises: ConfigError."""
-        return self.run(self._submit(Batch(requests, read=list, deadline_ms=self.deadline_ms, renews_deadline=True)))
+        """Send batches until one makes no progress, and return all outcomes in order. Raises: ConfigError."""
+        outcomes: list[Outcome] = []
+        for start in range(0, len(requests), WINDOW):
+            batch = requests[start : start + WINDOW]
+            weight = len(batch) + sum(map(value_bytes_of, batch)) // WEIGHT_BYTES
+            deadline_ms = max(self.deadline_ms, BATCH_MS_PER_KEY * weight)
+            latest = yield from self.run(self._submit(Batch(batch, read=list, deadline_ms=deadline_ms)))
+            outcomes += latest
+            if SERVED.isdisjoint(map(type, latest)) and any(map(is_unavailable, latest)):
+                break
+        return outcomes + [NOT_STARTED] * (len(requests) - len(outcomes))
 
     def run(self, steps: StepsTo[T]) -> StepsTo[T]:
         """Run the steps of a client operation, without waiting for an outage that this worker has already met."""

@@ -41,7 +41,10 @@ class Outage:
 
 
 def wait_once(client: BaseClient, deadline_ms: int, steps: StepsTo[T]) -> StepsTo[T]:
-    """Apply the rule to each request of an operation, for a store that has this client and deadline."""
+    """Apply the rule to each request of an operation, for a store that has this client and deadline.
+
+    A bulk request may have a longer deadline, for its work. It still waits for an outage only for `deadline_ms`.
+    """
     outage = _outages.setdefault(client, {}).setdefault(deadline_ms, Outage())
     result = None
     while True:
@@ -51,6 +54,7 @@ def wait_once(client: BaseClient, deadline_ms: int, steps: StepsTo[T]) -> StepsT
             return ended.value  # type: ignore[no-any-return]
         is_for_one_node = getattr(step, "only_at", "")  # The failure of one node is no outage.
         if not (isinstance(step, Pause) or is_for_one_node):
-            step.fails_fast = outage.is_active(client._now_ms())
+            now_ms = client._now_ms()
+            step.fails_fast_at_ms = now_ms if outage.is_active(now_ms) else now_ms + deadline_ms
             step.read = partial(outage.record, client._now_ms, step.read)
         result = yield step

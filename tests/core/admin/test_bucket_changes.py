@@ -5,10 +5,9 @@ from msgspec.structs import replace
 from support.nodes import LoneNode, layout_changing, layout_of, request_id, responses, sent, view
 
 from zdynamo.core.admin.bucket_changes import CHANGES_MAX
-from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Tick, ToRouter
 from zdynamo.core.ring.layout import amended
-from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, ChangeBucket, OutcomeUnknown, Overloaded
+from zdynamo.protocol.client import LATE, WRITE_WAIT_MS_MAX, ChangeBucket, OutcomeUnknown, Overloaded
 from zdynamo.protocol.cluster import Bucket, BucketDrop, ClusterBucket
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse

@@ -4,13 +4,12 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
 
-from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Record, Sibling, VersionVector, digest_of, encode_record
 from zdynamo.core.ring.ring import Ring
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, partition_of_storage_key
-from zdynamo.protocol.client import Explain, Explained, Overloaded, Refused, ReplicaState, SiblingState
+from zdynamo.protocol.client import LATE, Explain, Explained, Overloaded, Refused, ReplicaState, SiblingState
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused, StoreReplica
 

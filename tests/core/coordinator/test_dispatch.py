@@ -6,13 +6,13 @@ import pytest
 from support import nodes
 from support.nodes import CLUSTER, LoneNode, delete, request_id, responses, sent, view
 
-from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.coordinator.forwarding import CONDITIONAL_PATIENCE, HOPS_MAX, PATIENCE, REMEMBERED, Arrivals
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Reply, Send, Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import (
+    LATE,
     Absent,
     ConditionFailed,
     Delete,

@@ -5,12 +5,20 @@ from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, touch, view
 
 from zdynamo.core.buckets.types import SIBLINGS
-from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Send
 from zdynamo.core.records.receipts import UNDATED_MAX
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import KEEP_TTL, RETRY_MS_MIN, WRITE_WAIT_MS_MAX, Absent, Done, OutcomeUnknown, Refused
+from zdynamo.protocol.client import (
+    KEEP_TTL,
+    LATE,
+    RETRY_MS_MIN,
+    WRITE_WAIT_MS_MAX,
+    Absent,
+    Done,
+    OutcomeUnknown,
+    Refused,
+)
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 from zdynamo.protocol.peer import FetchReplica, StoreReplica
 

@@ -9,14 +9,13 @@ from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
 from support.records import record
 
-from zdynamo.core.coordinator.admission import LATE
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
 from zdynamo.core.listing.base import LISTINGS_MAX, READS_MAX
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of, requested_range
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, storage_key
-from zdynamo.protocol.client import ClientAnswer, KeysListed, ListKeys, Overloaded, QuorumNotMet, Refused
+from zdynamo.protocol.client import LATE, ClientAnswer, KeysListed, ListKeys, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, ReplicaRefused, StoreReplica
 

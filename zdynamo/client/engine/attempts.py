@@ -32,7 +32,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from zdynamo.client.engine.calls import Batch, Call, Failure, Submission
-from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read
+from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, is_large_batch
 from zdynamo.client.engine.discovery import Discovery
 from zdynamo.client.engine.events import (
     Effect,
@@ -42,7 +42,7 @@ from zdynamo.client.engine.failover import BACKOFF_MS, Failover, take_backoff_ms
 from zdynamo.client.engine.flow.control import FlowControl
 from zdynamo.client.engine.flow.limits import Limits
 from zdynamo.client.engine.health import NEVER_MS, HealthMonitor
-from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome
+from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached, Outcome, is_unavailable
 from zdynamo.client.engine.owners_first import OwnersFirst
 from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, PIPELINING_MS, Link, Routes
@@ -224,7 +224,6 @@ class Attempts:
 
     def on_timer(self, call: Call[Any], now_ms: int) -> list[Effect]:
         """Handle a call's timer: its deadline, a response timeout, or the end of a retry delay."""
-        call.follow_batch_deadline()
         if now_ms >= call.due_ms:
             if call.link:  # With short deadlines, only a probe can find that the node is unresponsive or far.
                 self._health.ping(call.link, now_ms)
@@ -242,12 +241,12 @@ class Attempts:
                 return self.advance_direct(call, call.direct, call.direct.decide(), now_ms)
             case "delayed":
                 is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
-                if (is_missed and not call.policy.is_linearizable) or _needs_untried_node(call):
+                if (is_missed and not call.policy.is_linearizable) or _needs_untried_node(call, now_ms):
                     return self._retry_elsewhere(call, now_ms)
                 return self._route(call, now_ms)
 
     def _on_still_parked(self, call: Call[Any], now_ms: int) -> list[Effect]:
-        if call.fails_fast and self._routes.unreached:
+        if call.fails_fast(now_ms) and self._routes.unreached:
             return self._finish_unreached(call)
         if not (call.attempts or self._routes.has_had_response) and self._routes.unreached:
             return self._finish(call)
@@ -275,14 +274,15 @@ class Attempts:
         if link is None or not link.up:
             return self._park(call, link, now_ms)
         send = self._send(call, link, now_ms)
-        if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or call.batch):
+        is_bulk = call.batch and is_large_batch(call.batch.requests, is_linearizable=call.policy.is_linearizable)
+        if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or is_bulk):
             call.direct = begin_direct_read(self._routes, send.message, owners, link, self.calls.values())
         if read := call.direct:
             return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
         return [send]
 
     def _park(self, call: Call[Any], link: Link | None, now_ms: int) -> list[Effect]:
-        if call.fails_fast and self._routes.unreached:
+        if call.fails_fast(now_ms) and self._routes.unreached:
             return self._finish_unreached(call)
         call.state = "parked"
         self._parked[call.id] = call
@@ -365,7 +365,6 @@ class Attempts:
         if type(answer) is Refused and self._discovery.is_temporary_mismatch(answer, call.bound_to):
             answer = replace(answer, retry=True)
         call.last, call.failed_at_ms = answer, now_ms
-        call.follow_batch_deadline()
         if not isinstance(answer, OutcomeUnknown):
             call.attempts_open -= 1
         if link is call.first_coordinator and not call.first_coordinator_has_retry:
@@ -385,7 +384,7 @@ class Attempts:
         if call.link is not link or (type(answer) is Stale and call.await_other_attempt()):
             return []  # Another attempt decides the outcome. A write is reissued only if all of them are stale.
         match answer:
-            case Refused(retry=True) if call.fails_fast:
+            case Refused() if _needs_untried_node(call, now_ms):
                 call.detach()
                 return self._discovery.on_refusal(answer, now_ms) + self._retry_elsewhere(call, now_ms)
             case Refused(retry=True):
@@ -395,7 +394,7 @@ class Attempts:
                 if call.policy.is_linearizable:  # Return to the same owner, because a second proposer would add load.
                     call.tried = [other for other in call.tried if other is not link]
                 return effects
-            case QuorumNotMet() | OutcomeUnknown() if call.policy.is_linearizable and not call.fails_fast:
+            case QuorumNotMet() | OutcomeUnknown() if call.policy.is_linearizable and not call.fails_fast(now_ms):
                 return self._discovery.refresh_soon(now_ms) + self._retry_promptly(call, now_ms)
             case QuorumNotMet() | OutcomeUnknown() if not call.bound_to:
                 call.detach()
@@ -476,8 +475,8 @@ class Attempts:
         return self._flow.finish(call, outcome)
 
 
-def _needs_untried_node(call: Call[Any]) -> bool:
-    return call.fails_fast and isinstance(call.last, QuorumNotMet | OutcomeUnknown | Refused)
+def _needs_untried_node(call: Call[Any], now_ms: int) -> bool:
+    return call.fails_fast(now_ms) and is_unavailable(call.last)
 
 
 def _lacks_owners(call: Call[Any], failure: Failure) -> bool:

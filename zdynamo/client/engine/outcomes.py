@@ -65,10 +65,10 @@ class DriverEnded(Struct, frozen=True):
 Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | IoFailed | DriverEnded
 
 
-def is_unavailable(outcome: Outcome) -> bool:
+def is_unavailable(outcome: Outcome | None) -> bool:
     """Return True if the cluster could not serve a valid request, for another reason than load shedding."""
     if isinstance(outcome, messages.Refused):
-        return outcome.retry
+        return outcome.retry and outcome.reason != messages.LATE
     return isinstance(outcome, DeadlinePassed | NoNodeReached | messages.QuorumNotMet | messages.OutcomeUnknown)
 
 

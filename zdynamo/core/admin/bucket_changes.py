@@ -19,12 +19,13 @@ from zdynamo.core.buckets.requests import creator_of, requested_entry
 from zdynamo.core.buckets.validation import settings_error
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS
+from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
 from zdynamo.core.events import Effect, LogEvent, Reply, Send, ToRouter
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.client import (
+    LATE,
     NOT_EMPTY,
     WRITE_WAIT_MS_MAX,
     AwaitedBucket,

@@ -16,13 +16,21 @@ from msgspec import Struct
 from zdynamo.core.admin.bucket_changes import cluster_obstacle
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.admission import LATE, RETRY_AFTER_MS
+from zdynamo.core.coordinator.admission import RETRY_AFTER_MS
 from zdynamo.core.events import Effect, LogEvent, Reply, Send, ToRouter
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING
 from zdynamo.core.tombstone_gc.purge import Purge
-from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, DropBucket, DropProgress, OutcomeUnknown, Overloaded, Refused
+from zdynamo.protocol.client import (
+    LATE,
+    WRITE_WAIT_MS_MAX,
+    DropBucket,
+    DropProgress,
+    OutcomeUnknown,
+    Overloaded,
+    Refused,
+)
 from zdynamo.protocol.cluster import DROPS_MAX, BucketDrop, NodeId
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import DropStatusRequest, DropStatusResponse
