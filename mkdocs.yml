@@ -86,6 +86,7 @@ nav:
       - learn/threads.md
   - Guide:
       - guide/applications.md
+      - guide/web-differences.md
       - guide/python.md
       - guide/typed.md
       - guide/http.md

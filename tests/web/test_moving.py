@@ -1,0 +1,162 @@
+"""The session engine of "Move an existing site", from Redis and from a database."""
+
+import re
+from contextlib import suppress
+from decimal import Decimal
+from functools import partial
+from itertools import chain, count, repeat
+from pathlib import Path
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.contrib.sessions.backends.base import UpdateError
+from django.contrib.sessions.backends.db import SessionStore as DatabaseStore
+from django.db import connection
+from django.test import override_settings
+from support.redis_server import redis_server
+from support.websites import BUCKETS
+
+from zdynamo.web.django import SessionStore
+
+pytestmark = [pytest.mark.slow, pytest.mark.zdynamo(partitions=2, buckets=BUCKETS)]
+
+SECTION = (Path(__file__).parents[2] / "docs/guide/applications.md").read_text().split("### Move an existing site")[1]
+MODULE = re.search(r"```python\n(.*?)```", SECTION, re.DOTALL)[1]
+PICKLE = re.search(r'SESSION_SERIALIZER = "(.*?)"', SECTION)[1]
+USER = {"user": "guest"}
+
+
+@pytest.fixture(scope="module")
+def redis_path():
+    with redis_server() as path:
+        yield path
+
+
+@pytest.fixture
+def session_table():
+    model = DatabaseStore.get_model_class()
+    with connection.schema_editor() as editor:
+        editor.create_model(model)
+    yield
+    with connection.schema_editor() as editor:
+        editor.delete_model(model)
+
+
+@pytest.fixture(params=["cache", "db", "cached_db"])
+def site(request, redis_path, session_table, zdynamo_simulation):
+    db = zdynamo_simulation.client()
+    caches = {"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"unix://{redis_path}"}}
+    serializer = {"SESSION_SERIALIZER": PICKLE} if request.param == "cache" else {}
+    module = {}
+    exec(MODULE.replace("backends.cache", f"backends.{request.param}"), module)
+    with override_settings(CACHES=caches, ZDYNAMO_SESSIONS={"CLIENT": db}, **serializer):
+        yield Site(module["Previous"], module["SessionStore"], db)
+
+
+class Site:
+    def __init__(self, previous, moving, db):
+        self.previous = previous
+        self.moving = moving
+        self._driver = db._virtual_driver
+
+    def log_in_before_the_move(self, data=USER):
+        session = self.previous()
+        session.update(data)
+        session.create()
+        return session.session_key
+
+    def change(self, key):
+        session = self.moving(key)
+        session["cart"] = 1
+        with suppress(UpdateError):
+            session.save()
+
+    def log_out(self, key):
+        self.moving(key).flush()
+
+    def interleavings(self, page, other_page, *, then=lambda key: None):
+        """Yield one session for each request of `page`. `other_page` runs before it, and `then` before later ones."""
+        for position in count():
+            key = self.log_in_before_the_move()
+            actions = chain(repeat(lambda key: None, position), [other_page], repeat(then))
+            self._driver.on_call = partial(self._interrupt, actions, key)
+            page(key)
+            self._driver.on_call = None
+            if next(actions) is other_page:
+                assert position >= 2
+                return
+            yield key
+
+    def _interrupt(self, actions, key, _):
+        hook = self._driver.on_call
+        self._driver.on_call = None
+        next(actions)(key)
+        self._driver.on_call = hook
+
+
+@pytest.mark.parametrize("data", [USER, {}])
+def test_one_page_moves_a_session_and_keeps_its_key(site, data):
+    key = site.log_in_before_the_move(data)
+    session = site.moving(key)
+
+    assert async_to_sync(session.aload)() == data
+
+    assert session.session_key == key
+    assert SessionStore().exists(key)
+    assert SessionStore(key).load() == site.previous(key).load() == data
+
+
+@pytest.mark.parametrize("site", ["cache"], indirect=True)
+def test_pickled_values_keep_their_types(site):
+    data = {"cart": {7: 1}, "total": Decimal("4.50")}
+
+    assert site.moving(site.log_in_before_the_move(data)).load() == data
+
+
+def test_an_unknown_cookie_stores_nothing(site, zdynamo_simulation):
+    session = site.moving("unknown-cookie")
+
+    assert (session.load(), session.session_key) == ({}, None)
+    assert list(zdynamo_simulation.client().keys(bucket="web-sessions")) == []
+
+
+def test_a_session_can_be_cleared_or_get_a_new_key_on_its_first_page(site):
+    cleared = site.moving(site.log_in_before_the_move())
+    old_key = site.log_in_before_the_move()
+    cycled = site.moving(old_key)
+
+    cleared.clear()
+    cleared.save()
+    cycled.cycle_key()
+
+    assert [site.moving(key).load() for key in (cleared.session_key, old_key, cycled.session_key)] == [{}, {}, USER]
+
+
+def test_an_expired_copy_is_not_copied_again(site, zdynamo_simulation):
+    session = site.moving(site.log_in_before_the_move())
+    session.set_expiry(1)
+    session.save()
+
+    zdynamo_simulation.run(1_100)
+
+    assert site.moving(session.session_key).load() == {}
+
+
+def test_a_logout_holds_at_every_step_of_a_concurrent_copy(site):
+    def assert_third_tab_is_logged_out(key):
+        assert site.moving(key).load() == {}
+
+    for key in chain(
+        site.interleavings(site.change, site.log_out),
+        site.interleavings(site.change, site.log_out, then=assert_third_tab_is_logged_out),
+        site.interleavings(site.moving().delete, site.change),
+    ):
+        assert [engine(key).load() for engine in (SessionStore, site.moving, site.previous)] == [{}, {}, {}]
+
+
+def test_a_concurrent_copy_loses_neither_the_login_nor_a_change(site):
+    def read(key):
+        assert site.moving(key)["user"] == "guest"
+
+    for key in site.interleavings(read, site.change):
+        assert SessionStore(key).load() == USER | {"cart": 1}
