@@ -78,7 +78,7 @@ class Nodes:
         if any(other.ended is None for other in self._cluster.children):
             self._cluster.restart(child)
         else:  # No node can be its seed.
-            child.start([f"--data={child.data}", *self._flags])
+            child.start([f"--data={child.data}", "--http=off", *self._flags])
 
     def is_healthy(self) -> bool:
         if not all(self._query(name, "PING") and self._query(name, "EXISTS key") == 0 for name in NAMES):
