@@ -48,6 +48,7 @@ RULES = {
     "save-before-load": (DJANGO, [Cookie("unknown"), Page("save")]),
     "data-after-clear": ([FlaskSite], [LOGIN, Page("clear", "flash")]),
     "regenerate-empty": ([FlaskSite], [LOGIN, Page("remove user", "new ID", "log in")]),
+    "stored-format": ([FlaskSite], [Page("use integer key"), Setting("format", "json"), READ, READ]),
     "unknown-id": ([StarletteSite], [Cookie("unknown"), LOGIN]),
     "ended-lifetime": ([StarletteSite], [LOGIN, Wait(4.5), READ, READ]),
     "async-increment": (CACHES, [Call("set", "k", 1, 6), Call("incr", "k", is_async=True), Wait(4), Call("get", "k")]),

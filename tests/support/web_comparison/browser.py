@@ -148,22 +148,26 @@ class Browser:
 class PageHistory:
     """What one page has loaded from a reference or saved in it. It implements the rules that frameworks share."""
 
-    def __init__(self, site):
+    def __init__(self, site, encode=json.dumps):
+        self._encode = encode
         self._rules = site.rules
         self._changes = site.changes  # The number of saves that have changed each session, by any page.
         self._data = {}
         self._changes_seen = {}
 
     def record(self, session_id, data):
-        self._data[session_id] = json.dumps(data)
+        self._data[session_id] = self._encode(data)
         self._changes_seen[session_id] = self._changes[session_id]
+
+    def is_changed(self, session_id, data):
+        return self._encode(data) != self._data.get(session_id)
 
     def would_recreate(self, session_id, *, is_stored):
         return session_id in self._data and not is_stored and "deleted-session" in self._rules
 
     def admit_save(self, session_id, data):
         """Record a save. Return False if it changes nothing, and another page has changed the session meanwhile."""
-        if json.dumps(data) != self._data.get(session_id):
+        if self.is_changed(session_id, data):
             self._changes[session_id] += 1
             self.record(session_id, data)
         is_outdated = self._changes_seen[session_id] != self._changes[session_id]

@@ -28,7 +28,7 @@ class Reference(RedisSessionInterface):
         ServerSideSessionInterface.__init__(self, site.app, **options)  # The direct parent would connect to a server.
         self.client = site.redis
         self.rules = site.rules
-        self.history = PageHistory(site)
+        self.history = PageHistory(site, encode=self.serializer.encode)
 
     def open_session(self, app, request):
         session = super().open_session(app, request)
@@ -52,9 +52,18 @@ class Reference(RedisSessionInterface):
 
     def _upsert_session(self, session_lifetime, session, store_id):
         session.stored_sid = session.sid
-        session.is_discarded = self.history.would_recreate(session.sid, is_stored=self.client.get(store_id))
-        if not session.is_discarded and self.history.admit_save(session.sid, session):
+        stored = self.client.get(store_id)
+        is_changed = self.history.is_changed(session.sid, session)
+        session.is_discarded = self.history.would_recreate(session.sid, is_stored=bool(stored))
+        if session.is_discarded or not self.history.admit_save(session.sid, session):
+            return
+        if not is_changed and self._has_other_format(stored) and "stored-format" in self.rules:
+            self.client.set(store_id, stored, ex=session_lifetime.total_seconds())
+        else:
             super()._upsert_session(session_lifetime, session, store_id)
+
+    def _has_other_format(self, stored):
+        return stored and stored.startswith(b"{") != self.serializer.encode({}).startswith(b"{")
 
     def should_set_cookie(self, app, session):
         return not session.is_discarded and super().should_set_cookie(app, session)
