@@ -101,6 +101,7 @@ def test_the_saved_benchmark_shows_the_slowest_times_sums_of_counts_and_errors(t
 
     text = page.write_page({"web-outages": section}, tmp_path).read_text()
 
-    assert "| Django | two killed | 5 | 1 | - | 9 | 0 | 3 | 0 |" in text
+    assert "| Django | two killed | 5 | 1 | - | 9 |\n" in text
+    assert "| Django | two killed | 0 | 3 | 0 |\n" in text
     assert "Error in a site." in text
     assert not section.is_valid

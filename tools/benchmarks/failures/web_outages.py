@@ -55,11 +55,14 @@ TITLES = {
     "fastapi": "FastAPI",
     "redis": "Django on Redis",
 }
+LABELS = COLUMNS.index("Plain")  # The number of columns that name a row.
+SECOND_TABLE = COLUMNS.index("Recovery")  # One table with all columns would be wider than the page.
 DESCRIPTION = """In `tools/bench.py web-outages`, two or all of three nodes fail for {seconds:g} s. A *plain* page needs
 no store, a *cache* page makes ten cache calls under `IGNORE_EXCEPTIONS`, and a *session* page needs the session, which
 is unavailable. Their columns show the median from {settling:g} s into the outage. The slowest plain page also covers
-its beginning. Recovery lasts from the first successful write of a new client until the last page that fails, misses the
-cache or takes {slow:g} s. Times are in milliseconds."""
+its beginning. Times are in milliseconds."""
+RECOVERY = """Recovery lasts from the first successful write of a new client until the end of the last page that fails,
+misses the cache or takes {slow:g} s. It is zero if that page ends earlier."""
 METHOD = """The sites on zdynamo share one cluster in an [outage test](../design/verification.md#lasting-outages). Each
 starts an outage with two new workers and {users} users, and
 receives {plain} plain and {session} session pages per second. Django also
@@ -162,8 +165,13 @@ def show(comparison: Comparison) -> None:
 def render(comparison: Comparison) -> Iterator[str]:
     """Yield the Markdown blocks of the section on the benchmarks page."""
     yield "### Outages of web applications"
-    yield DESCRIPTION.format(seconds=comparison.seconds, settling=SETTLING_SECONDS, slow=SLOW_SECONDS)
-    yield format_table(list(COLUMNS), comparison.tabulate(), labels=2)
+    yield DESCRIPTION.format(seconds=comparison.seconds, settling=SETTLING_SECONDS)
+    table = [list(COLUMNS), *comparison.tabulate()]
+    header, *rows = (row[:SECOND_TABLE] for row in table)
+    yield format_table(header, rows, labels=LABELS)
+    yield RECOVERY.format(slow=SLOW_SECONDS)
+    header, *rows = (row[:LABELS] + row[SECOND_TABLE:] for row in table)
+    yield format_table(header, rows, labels=LABELS)
     rates = {str(kind): rate for kind, rate in PAGES_PER_S.items()}
     yield METHOD.format(users=USERS, timeout=SYNC_TIMEOUT_SECONDS, **rates)
     yield REDIS_METHOD.format(timeout=REDIS_TIMEOUT_SECONDS, **comparison.versions)
