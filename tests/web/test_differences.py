@@ -36,10 +36,12 @@ SESSIONS = [*DJANGO, FlaskSite, StarletteSite]
 CACHES = [MemoryCacheSite, RedisCacheSite]
 LOGIN = Page("log in")
 READ = Page("read")
+LONG_IDLE_TIMEOUT = [Setting("rolling", True), Setting("lifetime", 90)]
 
 # Each deliberate difference, with the references that differ and the steps that show it.
 RULES = {
-    "unchanged-save": (SESSIONS, [LOGIN, Page("read", Page("add item")), READ]),
+    "early-expiry": (SESSIONS, [*LONG_IDLE_TIMEOUT, LOGIN, Wait(0.5), READ, Wait(89.5), READ]),
+    "unchanged-save": (SESSIONS, [LOGIN, Wait(1), Page("read", Page("add item")), READ]),
     "deleted-session": ([FlaskSite, StarletteSite], [LOGIN, Page("add item", Page("log out")), READ]),
     "serializer": ([DjangoCacheSite], [Page("use integer key"), READ]),
     "secret-key": ([DjangoDatabaseSite], [LOGIN, Setting("secret key", "second"), READ]),
@@ -63,7 +65,7 @@ RARE_SEQUENCES = {
     "lowered lifetime": [Setting("rolling", True), LOGIN, Setting("lifetime", 2), READ, Wait(2), READ],
     "change reverted after a save": [LOGIN, Page("flash", "save", "remove flash"), READ],
     "data after an empty save": [LOGIN, Page("remove user", "save", "flash"), READ],
-    "unchanged after a save": [Page("log in", "save", "flash"), Page("read", Page("add item")), READ],
+    "unchanged after a save": [Page("log in", "save", "flash"), Wait(1), Page("read", Page("add item")), READ],
     "logout between two saves": [LOGIN, Page("flash", "save", Page("log out"), "add item"), READ],
     "new ID beside a login": [Page("read", LOGIN, "new ID"), READ],
 }

@@ -105,6 +105,15 @@ def test_a_page_that_changes_nothing_only_extends_the_expiry(framework, site, cl
     assert stored(db).version == before.version
 
 
+def test_a_page_that_only_reads_writes_nothing(framework, cluster, db):
+    site = framework(cluster, lifetime_s=86_400)
+    cookie = site.write(user=7).cookie
+    before = stored(db)
+
+    assert [site.read(cookie) for _ in range(3)] == [{"user": 7}] * 3
+    assert stored(db).expires_ms == before.expires_ms
+
+
 def test_a_login_moves_the_session_to_a_new_id(site):
     def log_in(session):
         site.regenerate_id(session)
@@ -195,11 +204,17 @@ def test_flask_does_not_undo_a_logout_that_flashes_a_message(cluster):
     assert site.read(logouts[0].cookie) == {"message": "Goodbye"}
 
 
-def test_flask_keeps_the_cookie_of_a_concurrent_login(cluster):
-    site = FlaskSite(cluster)
-    cookie = site.write(cart=["milk"]).cookie
+@pytest.mark.parametrize("lifetime_s", [LIFETIME_S, 2 * LIFETIME_S], ids=["skipped", "saved"])
+@pytest.mark.parametrize(("framework", "status"), [(DjangoSite, 400), (FlaskSite, 200)])
+def test_an_unchanged_page_keeps_the_cookie_of_a_concurrent_login(site, status, lifetime_s):
+    def view(session):
+        assert session["cart"]
+        site.page(cookie, site.regenerate_id)
 
-    assert site.page(cookie, lambda _: site.page(cookie, site.regenerate_id)) == (200, None, [])
+    cookie = site.write(cart=["milk"]).cookie
+    site.lifetime_s = lifetime_s
+
+    assert site.page(cookie, view) == (status, None, [])
 
 
 def test_flask_leaves_the_cookie_if_it_regenerates_an_empty_session(cluster):

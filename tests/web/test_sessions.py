@@ -1,6 +1,7 @@
 """The rules that all session stores share, without a framework, on a simulated cluster."""
 
 import json
+import time
 
 import pytest
 
@@ -79,6 +80,29 @@ def test_an_unchanged_save_applies_a_shorter_or_ended_lifetime(db, sessions, bas
 
     zdynamo_simulation.run(300)
     assert db._run(sessions.load("id")) is None
+
+
+@pytest.mark.parametrize(
+    ("stored_s", "skipped_s", "saved_s"),
+    [(50, [49.6, 50, 50.4], [-1, 0, 49.3, 50.6]), (86_400, [86_399.1, 86_459], [86_398.8, 86_461])],
+)
+def test_only_a_save_that_hardly_moves_the_expiry_can_be_skipped(db, sessions, stored_s, skipped_s, saved_s):
+    db._run(sessions.save(Baseline("id"), {}, ttl_s=stored_s))
+    _, baseline = db._run(sessions.load("id"))
+
+    assert [ttl_s for ttl_s in skipped_s + saved_s if sessions.can_skip_save(baseline, {}, ttl_s)] == skipped_s
+    assert not sessions.can_skip_save(baseline, {"page": 1}, stored_s)
+    assert not sessions.can_skip_save(db._run(sessions.save(baseline, {}, ttl_s=1)), {}, stored_s)
+
+
+def test_a_worker_whose_clock_has_stopped_still_renews_a_session(
+    db, sessions, baseline, zdynamo_simulation, monkeypatch
+):
+    monkeypatch.setattr(time, "time_ns", lambda: (baseline.expires_ms - 60_000) * 10**6)
+
+    zdynamo_simulation.run(700)
+
+    assert not sessions.can_skip_save(baseline, {"page": 0}, ttl_s=60)
 
 
 def test_a_new_session_never_replaces_another(db, sessions, baseline):

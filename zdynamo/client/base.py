@@ -169,6 +169,10 @@ class BaseClient(Generic[V, N]):
     def _within_ms(self, deadline_ms: Duration | None) -> int:
         return self._deadline_ms if deadline_ms is None else check_deadline(deadline_ms)
 
+    def _cluster_time_ms(self) -> int:
+        """Return a Unix time that no member's clock has passed, even if this machine's clock is wrong."""
+        return self._driver()._core.cluster_time_ms(self._now_ms(), _wall_ms())
+
     def _driver(self) -> Driver:
         """Return this process's I/O thread or loop, creating it on first use. If two threads race, the first wins."""
         if self._closed:

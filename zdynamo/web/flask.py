@@ -25,6 +25,10 @@ class Session(ServerSideSession):
         self.has_failed = False  # A save has raised an error.
         self.cleared_sid: str | None = None  # The ID of the stored session, if this page has cleared it.
 
+    def baseline_for(self, store_id: str) -> Baseline:
+        """Return the baseline, or that of a new session if the page has changed the ID."""
+        return self.baseline if self.baseline.session_id == store_id else Baseline(store_id)
+
     def clear(self) -> None:
         super().clear()
         if self.baseline.version:
@@ -72,6 +76,12 @@ class SessionInterface(ServerSideSessionInterface):
             session.has_failed = True
             raise
 
+    def should_set_storage(self, app: Flask, session: Session) -> bool:
+        """Exclude a save that can be skipped. Flask-Session then sets no cookie either."""
+        ttl_s = app.permanent_session_lifetime.total_seconds()
+        baseline = session.baseline_for(self._get_store_id(session.sid))
+        return super().should_set_storage(app, session) and not self._sessions.can_skip_save(baseline, session, ttl_s)
+
     def should_set_cookie(self, app: Flask, session: Session) -> bool:
         """Exclude a deleted session, whose ID would replace the one from a concurrent login."""
         return not session.is_deleted and super().should_set_cookie(app, session)
@@ -80,7 +90,7 @@ class SessionInterface(ServerSideSessionInterface):
         return self._sessions.client._run(self._sessions.load(store_id))
 
     def _upsert_session(self, session_lifetime: timedelta, session: Session, store_id: str) -> None:
-        baseline = session.baseline if session.baseline.session_id == store_id else Baseline(store_id)
+        baseline = session.baseline_for(store_id)
         saved = self._sessions.client._run(self._sessions.save(baseline, session, session_lifetime.total_seconds()))
         session.baseline = saved or baseline
         session.is_deleted = saved is None

@@ -3,6 +3,7 @@
 - A failed request raises an error. It never counts as an absent session, whose cookie the framework would discard.
 - Every save of a loaded session is conditional on a version, so it cannot recreate a deleted session.
 - A save of unchanged data only renews the expiry, so it cannot overwrite a concurrent save.
+- The stores skip such a save if it would hardly move the expiry (`can_skip_save`).
 - A key contains only the hash of the session ID. Any cookie is therefore a valid key, and no key reveals a cookie.
 """
 
@@ -18,6 +19,9 @@ from zdynamo.protocol.linearizable import INTEGER_MAX, version_in
 from zdynamo.web.bucket import Bucket, C
 
 UNKNOWN_VERSION = INTEGER_MAX  # No key has this version, so a write with it only reports the current one.
+SLACK_SHARE = 0.01  # A skipped save can end an idle session early by this part of its lifetime.
+EARLY_MS_MAX = 60_000
+LATE_MS_MAX = 1_000  # Frameworks round the time until a fixed expiry down to seconds.
 
 Data = dict[str, Any]
 
@@ -28,6 +32,7 @@ class Baseline(NamedTuple):
     session_id: str
     version: int = 0
     digest: str = ""  # The hash of the serialized data.
+    expires_ms: int = 0  # By the nodes' clocks. Zero after a save, whose response does not report it.
 
 
 class Sessions(Generic[C]):
@@ -63,7 +68,19 @@ class Sessions(Generic[C]):
             logging.getLogger("zdynamo.web").warning("ignored an undecodable session (%s)", type(error).__name__)
             return None
         digest = sha256(self._encode(data)).hexdigest()  # Decoding can normalize the data.
-        return data, Baseline(session_id, version_in(found.context) or 0, digest)
+        return data, Baseline(session_id, version_in(found.context) or 0, digest, found.siblings[0].expires_ms)
+
+    def can_skip_save(self, baseline: Baseline, data: Data, ttl_s: float) -> bool:
+        """Return True if a save would change no data, and hardly move the expiry in either direction.
+
+        A skipped save does not notice that a concurrent login has replaced the session, so the page should not set
+        its cookie.
+        """
+        ttl_ms = 1000 * ttl_s
+        slack_ms = SLACK_SHARE * ttl_ms
+        extension_ms = self.client._cluster_time_ms() + ttl_ms - baseline.expires_ms
+        is_near = -min(slack_ms, LATE_MS_MAX) < extension_ms < min(slack_ms, EARLY_MS_MAX)
+        return is_near and sha256(self._encode(data)).hexdigest() == baseline.digest
 
     def save(self, baseline: Baseline, data: Data, ttl_s: float) -> StepsTo[Baseline | None]:
         """Store a session, and return its new baseline.
@@ -75,7 +92,7 @@ class Sessions(Generic[C]):
         digest = sha256(value).hexdigest()
         if digest == baseline.digest:
             _, version = yield from self._write_if(session_id, baseline.version, operation="expire", ttl_s=ttl_s)
-            return baseline if version else None
+            return baseline._replace(expires_ms=0) if version else None
         put = {"operation": "put", "value": value, "ttl_s": ttl_s}
         is_stored, version = yield from self._write_if(session_id, baseline.version, **put)
         if not is_stored:

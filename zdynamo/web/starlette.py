@@ -51,7 +51,7 @@ class SessionStore(starsessions.SessionStore):
         data, baseline = loaded or ({}, Baseline(session_id))
         data.setdefault("__metadata__", {})["zdynamo"] = {
             "page": starsessions.generate_session_id(),
-            hash_id(session_id): [baseline.version, baseline.digest],
+            hash_id(session_id): [baseline.version, baseline.digest, baseline.expires_ms],
         }
         return self._serializer.serialize(data)
 
@@ -65,6 +65,8 @@ class SessionStore(starsessions.SessionStore):
         if not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
             baseline = Baseline(starsessions.generate_session_id())
         ttl_s = ttl if lifetime else self._gc_ttl
+        if self._sessions.can_skip_save(baseline, session, ttl_s):
+            return session_id  # starsessions sets the cookie after any save, and a login leaves the old ID valid.
         saved = await self._sessions.client._run(self._sessions.save(baseline, session, ttl_s))
         if "page" in loaded and saved and saved != baseline:
             self._remember(loaded["page"], saved)

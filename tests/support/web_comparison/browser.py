@@ -69,6 +69,7 @@ class SessionSite:
         self.rules = rules
         self.settings = {name: values[0] for name, values in self.choices.items()}
         self.changes = Counter()
+        self.expiries_s = {}
 
     def run(self, steps):
         browser = Browser(self)
@@ -152,12 +153,21 @@ class PageHistory:
         self._encode = encode
         self._rules = site.rules
         self._changes = site.changes  # The number of saves that have changed each session, by any page.
+        self._clock = site.clock
+        self._expiries_s = site.expiries_s
+        self._loaded_expiries_s = {}  # Of the sessions that this page has not saved.
         self._data = {}
         self._changes_seen = {}
 
     def record(self, session_id, data):
         self._data[session_id] = self._encode(data)
         self._changes_seen[session_id] = self._changes[session_id]
+        self._loaded_expiries_s[session_id] = self._expiries_s.get(session_id, 0)
+
+    def skips_save(self, session_id, data, ttl_s):
+        extension_s = self._clock.now_s + ttl_s - self._loaded_expiries_s.get(session_id, 0)
+        is_unchanged = not self.is_changed(session_id, data)
+        return is_unchanged and abs(extension_s) < ttl_s / 100 and "early-expiry" in self._rules
 
     def is_changed(self, session_id, data):
         return self._encode(data) != self._data.get(session_id)
@@ -165,13 +175,17 @@ class PageHistory:
     def would_recreate(self, session_id, *, is_stored):
         return session_id in self._data and not is_stored and "deleted-session" in self._rules
 
-    def admit_save(self, session_id, data):
+    def admit_save(self, session_id, data, ttl_s):
         """Record a save. Return False if it changes nothing, and another page has changed the session meanwhile."""
         if self.is_changed(session_id, data):
             self._changes[session_id] += 1
             self.record(session_id, data)
         is_outdated = self._changes_seen[session_id] != self._changes[session_id]
-        return not (is_outdated and "unchanged-save" in self._rules)
+        self._loaded_expiries_s[session_id] = 0
+        if is_outdated and "unchanged-save" in self._rules:
+            return False
+        self._expiries_s[session_id] = self._clock.now_s + ttl_s
+        return True
 
 
 class VirtualRedis:

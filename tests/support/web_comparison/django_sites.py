@@ -39,7 +39,8 @@ class Reference:
         if not must_create and "save-before-load" in self.rules:
             self.keys()  # Loading discards the key of an absent session.
         data = getattr(self, "_session_cache", {})
-        if self.history.admit_save(self.session_key, data) or not self.exists(self.session_key):
+        save = self.session_key, data, self.get_expiry_age(expiry=data.get("_session_expiry"))
+        if (not self.history.skips_save(*save) and self.history.admit_save(*save)) or not self.exists(self.session_key):
             super().save(must_create)
 
 
@@ -85,7 +86,7 @@ class DjangoSite(SessionSite):
         "expire by default": lambda session: session.set_expiry(None),
     }
     choices = {
-        "lifetime": [5, 2, 10],
+        "lifetime": [5, 2, 10, 90],
         "save always": [True, False],
         "browser close": [False, True],
         "secret key": SECRET_KEYS,

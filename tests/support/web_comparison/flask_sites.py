@@ -55,7 +55,7 @@ class Reference(RedisSessionInterface):
         stored = self.client.get(store_id)
         is_changed = self.history.is_changed(session.sid, session)
         session.is_discarded = self.history.would_recreate(session.sid, is_stored=bool(stored))
-        if session.is_discarded or not self.history.admit_save(session.sid, session):
+        if session.is_discarded or not self.history.admit_save(session.sid, session, session_lifetime.total_seconds()):
             return
         if not is_changed and self._has_other_format(stored) and "stored-format" in self.rules:
             self.client.set(store_id, stored, ex=session_lifetime.total_seconds())
@@ -64,6 +64,10 @@ class Reference(RedisSessionInterface):
 
     def _has_other_format(self, stored):
         return stored and stored.startswith(b"{") != self.serializer.encode({}).startswith(b"{")
+
+    def should_set_storage(self, app, session):
+        is_skipped = self.history.skips_save(session.sid, session, app.permanent_session_lifetime.total_seconds())
+        return not is_skipped and super().should_set_storage(app, session)
 
     def should_set_cookie(self, app, session):
         return not session.is_discarded and super().should_set_cookie(app, session)
@@ -86,7 +90,7 @@ class FlaskSite(SessionSite):
         "toggle permanent": lambda session: setattr(session, "permanent", not session.permanent),
     }
     choices = {
-        "lifetime": [5, 2, 10],
+        "lifetime": [5, 2, 10, 90],
         "save always": [True, False],
         "permanent": [True, False],
         "format": ["msgpack", "json"],

@@ -30,6 +30,7 @@ class VirtualAsyncClient(AsyncClient):
     def __init__(self, client):
         super().__init__("inproc://simulation")
         self._virtual_client = client
+        self._cluster_time_ms = client._cluster_time_ms
 
     async def _run(self, steps):
         return self._virtual_client._run(steps)
@@ -68,7 +69,8 @@ class Reference(RedisStore):
         is_stored = await super().read(session_id, lifetime)
         if self.has_read and self.history.would_recreate(session_id, is_stored=is_stored):
             return session_id
-        if self.history.admit_save(session_id, _without_metadata(data)):
+        save = session_id, _without_metadata(data), ttl if lifetime else self.gc_ttl
+        if not self.history.skips_save(*save) and self.history.admit_save(*save):
             await super().write(session_id, data, lifetime, ttl)
             if lifetime and ttl <= 0 and "ended-lifetime" in self.rules:
                 await self.remove(session_id)
@@ -86,7 +88,7 @@ class StarletteSite(SessionSite):
         "save": lambda _: complete(handler.get().save(remaining_time=3)),
         "delete": lambda _: complete(handler.get().destroy()),
     }
-    choices = {"lifetime": [5, 2, 10, 0], "rolling": [False, True], "gc_ttl": [6, 3]}
+    choices = {"lifetime": [5, 2, 10, 90, 0], "rolling": [False, True], "gc_ttl": [6, 3]}
 
     def run(self, steps):
         if self.cluster:

@@ -55,8 +55,8 @@ class Discovery:
     def _on_clock_reading(self, reading_ms: int, now_ms: int) -> None:
         """Adopt a reading that lowers the bound or proves it too low. Any other reading may only have been delayed."""
         if not self._clock_bound_ms(self._refreshed_at_ms) < reading_ms <= self._clock_bound_ms(now_ms):
+            self._clock_reading_ms = reading_ms  # First, so that another thread never computes too early a time.
             self._clock_read_at_ms = self._refreshed_at_ms
-            self._clock_reading_ms = reading_ms
 
     def open(self, links: list[Link]) -> list[Effect]:
         unopened = [link for link in links if not link.opened]

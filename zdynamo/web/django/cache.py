@@ -29,9 +29,7 @@ PREFIX = b"cache:"  # `clear` deletes only these keys, so it spares sessions eve
 INTEGER_OFFSET = 2**62
 INTEGER_LIMIT = 2**60  # Larger integers are pickled.
 
-CLEAR_STEP_MS = (
-    30_000  # The shortest deadline for a step of `clear`, which can scan tens of thousands of entries.
-)
+CLEAR_STEP_MS = 30_000  # The shortest deadline for a step of `clear`, which can scan tens of thousands of entries.
 WARNING_INTERVAL_MS = 60_000
 
 # When each client last logged an ignored error, by bucket and class of error.

@@ -50,6 +50,8 @@ class SessionStore(SessionBase):
             baseline = Baseline(self.session_key)
         elif baseline.session_id != self.session_key:  # `clear` replaces the data without loading it.
             baseline = Baseline(self.session_key, UNKNOWN_VERSION)
+        elif self._sessions.can_skip_save(baseline, data, self.get_expiry_age()) and self._load(self.session_key):
+            return  # Django always sets the cookie, so the second read must rule out a concurrent login.
         saved = self._sessions.client._run(self._sessions.save(baseline, data, self.get_expiry_age()))
         if saved is None:
             raise CreateError if must_create else UpdateError
