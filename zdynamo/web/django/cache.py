@@ -96,7 +96,8 @@ class Cache(BaseCache):
                 request = bucket.make_write(stored_key, operation="bounded_increment", by=delta, minimum=INTEGER_LIMIT)
                 with suppress(ConditionFailed, WrongType):  # The value is absent or pickled.
                     return _decode(answer_of(self._send(request), Mutated).result)
-            steps = update(self._handle(), stored_key, add_delta, keep_ttl=True, deadline_ms=bucket.deadline_ms)
+            handle = self._handle(stored_key)
+            steps = update(handle, stored_key, add_delta, keep_ttl=True, deadline_ms=bucket.deadline_ms)
             return _decode(self._run(steps))
         return None
 
@@ -119,7 +120,8 @@ class Cache(BaseCache):
 
     def clear(self) -> None:
         with self._handling_errors():
-            self._run(delete_prefix(self._handle(), PREFIX, deadline_ms=max(CLEAR_STEP_MS, self._bucket.deadline_ms)))
+            deadline_ms = max(CLEAR_STEP_MS, self._bucket.deadline_ms)
+            self._run(delete_prefix(self._handle(PREFIX), PREFIX, deadline_ms=deadline_ms))
 
     def _key(self, key: Any, version: int | None) -> bytes:
         name: bytes = self.make_and_validate_key(key, version).encode(errors="surrogatepass")
@@ -165,9 +167,9 @@ class Cache(BaseCache):
     def _run(self, steps: Steps) -> Any:
         return self._bucket.client._run(self._bucket.run(steps))
 
-    def _handle(self) -> Client:
-        """Return a handle for calls that any bucket would accept, after a read has shown that this one is suitable."""
-        value_of(self._send(self._bucket.make_get(PREFIX)))
+    def _handle(self, key: bytes) -> Client:
+        """Return a handle for calls that any bucket would accept, after a read of `key` has checked this one."""
+        value_of(self._send(self._bucket.make_get(key)))
         return self._bucket.client.bucket(self._bucket.name)
 
     @contextmanager
