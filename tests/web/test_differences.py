@@ -41,7 +41,7 @@ LONG_IDLE_TIMEOUT = [Setting("rolling", True), Setting("lifetime", 90)]
 # Each deliberate difference, with the references that differ and the steps that show it.
 RULES = {
     "early-expiry": (SESSIONS, [*LONG_IDLE_TIMEOUT, LOGIN, Wait(0.5), READ, Wait(89.5), READ]),
-    "unchanged-save": (SESSIONS, [LOGIN, Wait(1), Page("read", Page("add item")), READ]),
+    "unchanged-save": (SESSIONS, [LOGIN, Wait(0.5), Page("read", Page("add item")), READ]),
     "deleted-session": ([FlaskSite, StarletteSite], [LOGIN, Page("add item", Page("log out")), READ]),
     "serializer": ([DjangoCacheSite], [Page("use integer key"), READ]),
     "secret-key": ([DjangoDatabaseSite], [LOGIN, Setting("secret key", "second"), READ]),
@@ -50,7 +50,7 @@ RULES = {
     "save-before-load": (DJANGO, [Cookie("unknown"), Page("save")]),
     "data-after-clear": ([FlaskSite], [LOGIN, Page("clear", "flash")]),
     "regenerate-empty": ([FlaskSite], [LOGIN, Page("remove user", "new ID", "log in")]),
-    "stored-format": ([FlaskSite], [Page("use integer key"), Setting("format", "json"), READ, READ]),
+    "stored-format": ([FlaskSite], [Page("use integer key"), Setting("format", "json"), Wait(1), READ, READ]),
     "unknown-id": ([StarletteSite], [Cookie("unknown"), LOGIN]),
     "ended-lifetime": ([StarletteSite], [LOGIN, Wait(4.5), READ, READ]),
     "async-increment": (CACHES, [Call("set", "k", 1, 6), Call("incr", "k", is_async=True), Wait(4), Call("get", "k")]),
@@ -65,7 +65,7 @@ RARE_SEQUENCES = {
     "lowered lifetime": [Setting("rolling", True), LOGIN, Setting("lifetime", 2), READ, Wait(2), READ],
     "change reverted after a save": [LOGIN, Page("flash", "save", "remove flash"), READ],
     "data after an empty save": [LOGIN, Page("remove user", "save", "flash"), READ],
-    "unchanged after a save": [Page("log in", "save", "flash"), Wait(1), Page("read", Page("add item")), READ],
+    "unchanged after a save": [Page("log in", "save", "flash"), Wait(0.5), Page("read", Page("add item")), READ],
     "logout between two saves": [LOGIN, Page("flash", "save", Page("log out"), "add item"), READ],
     "new ID beside a login": [Page("read", LOGIN, "new ID"), READ],
 }
