@@ -132,6 +132,14 @@ def test_a_session_can_be_cleared_or_get_a_new_key_on_its_first_page(site):
     assert [site.moving(key).load() for key in (cleared.session_key, old_key, cycled.session_key)] == [{}, {}, USER]
 
 
+def test_an_async_logout_ends_a_session_that_was_never_copied(site):
+    key = site.log_in_before_the_move()
+
+    async_to_sync(site.moving(key).aflush)()
+
+    assert site.moving(key).load() == {}
+
+
 def test_an_expired_copy_is_not_copied_again(site, zdynamo_simulation):
     session = site.moving(site.log_in_before_the_move())
     session.set_expiry(1)

@@ -10,7 +10,7 @@ fails or is interrupted keeps its history and the nodes' logs, and prints their 
     tools/chaos.py --plan resize --rounds 1 three nodes join, and three leave; also --rate
     tools/chaos.py --plan watch-and-types      watches, counters, sets and maps, with kills, a join and a leave
     tools/chaos.py --plan sequential        100,000 writes; every get must return the last one
-    tools/chaos.py --plan release           upgrade from 0.5, then all features for 20 minutes; requires root
+    tools/chaos.py --plan release           a rolling upgrade, then all features for 20 minutes; requires root
     tools/chaos.py --plan power-cuts        all nodes lose their unsynced writes; requires root
     tools/chaos.py --plan outages           drop packets for up to 100 s at a time; requires root
     tools/chaos.py --list
