@@ -15,6 +15,8 @@ HISTORY = "history.jsonl"
 
 def keep_evidence(lines: Sequence[Line], folder: Path, *, is_temporary: bool) -> None:
     """Save the history with the logs of `folder`, in a new directory if that one is temporary, and print the paths."""
+    if not any(folder.glob("*.log")):  # The run failed before it started a node.
+        return
     try:
         kept = _copy_logs(folder) if is_temporary else folder
         (kept / HISTORY).write_bytes(msgspec.json.Encoder().encode_lines(lines))
