@@ -4,16 +4,19 @@
     Timeout         A node has been silent for a tenth of the deadline, or has ignored the call four times as long.
     Missed quorum   A node could not reach the replicas, which another node may reach.
 
-Extra attempts, and the confirmations that follow them, would multiply an overload. These rules limit them:
+Extra attempts, and the confirmations that follow them, would multiply an overload. A hedge or timeout follows the
+first of these rules that matches. Rules 1 to 3 match only if the second node is healthier than the first.
 
-1. A late call needs a sign of spare capacity: the second node *keeps up*, or some call has just been served promptly.
-   After its timeout, it may leave a faulty node without that sign, because the fault can make idle nodes slow.
-2. It also needs a token of the retry budget, unless it leaves an unhealthy node for a healthier one that keeps up and
-   is *fast*. A node that only just keeps up cannot take a whole window of calls.
-3. While other calls wait for the window, an unhealthy node keeps a call for as long as the window lets one queue.
-4. A node that is silent for `SILENT_SHARE` of the deadline loses its calls to a healthier one at any load.
-5. After a missed quorum, the first retry is free, and so is any retry that leaves an unhealthy node. A call
-   that fails fast needs no token either, because it would otherwise be retried until its deadline.
+1. While other calls wait for the window, the call stays for as long as the window lets one queue.
+2. It leaves if its node has been silent for `SILENT_SHARE` of the deadline.
+3. It leaves if the second node *keeps up* and is *fast*. A node that only just keeps up cannot take a whole window.
+4. It leaves for a token of the retry budget if there is spare capacity: the second node keeps up, or some call has
+   just been served promptly.
+5. It leaves for a token if it has timed out at a node that is cut off or slow. That fault can make idle nodes slow too.
+6. Otherwise, it stays.
+
+A retry after a missed quorum needs a token, unless it is the first or leaves an unhealthy node. A call that fails fast
+needs none either, because it would otherwise be retried until its deadline.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
@@ -111,7 +114,7 @@ class Failover:
             at_ms = sent_at_ms + late_ms
         elif link.progressed_at_ms >= sent_at_ms or (type(call.request) is Get and self._routes.reads_large_values):
             at_ms = timeout_at_ms
-        elif not self._should_leave(call, link, other, late_ms, now_ms):
+        elif not self._grant_hedge(call, link, other, late_ms, now_ms):
             at_ms = recheck_at_ms(waited_ms, now_ms)
         elif call.policy.may_hedge:
             call.stall_at(link)
@@ -123,7 +126,8 @@ class Failover:
             at_ms = timeout_at_ms
         return min(at_ms, timeout_at_ms, sent_at_ms + (call.hedge_after_ms or call.timeout_ms))
 
-    def _should_leave(self, call: Call[Any], link: Link, other: Link, late_ms: int, now_ms: int) -> bool:
+    def _grant_hedge(self, call: Call[Any], link: Link, other: Link, late_ms: int, now_ms: int) -> bool:
+        """Apply `_grant_retry` if `other` has responded recently. Otherwise, probe it and return False."""
         waited_ms = now_ms - link.outstanding[call.id]
         if now_ms - other.received_at_ms > waited_ms // 2:
             # If the other node is silent too, they may share a stalled disk, or the client's own network is at fault.
@@ -131,7 +135,7 @@ class Failover:
             return False
         if now_ms - link.received_at_ms >= late_ms:
             self._health.on_silence(link, now_ms)
-        return self._can_leave(call, link, other, now_ms)
+        return self._grant_retry(call, link, other, now_ms)
 
     def _on_timeout(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Move a call from an unresponsive node, or much later from a node that is only slow.
@@ -151,7 +155,7 @@ class Failover:
             else:
                 is_overdue = now_ms - max(sent_at_ms, link.progressed_at_ms) >= SLOW_NODE_TIMEOUTS * call.timeout_ms
                 should_move = is_silent or is_overdue or link.rank > other.rank or link.rank is Rank.OVERTAKEN
-            if should_move and self._can_leave(call, link, other, now_ms):
+            if should_move and self._grant_retry(call, link, other, now_ms):
                 call.stall_at(link)
                 return other
         next_at_ms = (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
@@ -197,26 +201,27 @@ class Failover:
             needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
         return call.due_ms - retry_at_ms >= needed_ms
 
-    def _can_leave(self, call: Call[Any], link: Link, other: Link, now_ms: int) -> bool:
-        """Apply rules 1 to 4 to an attempt on `other`."""
+    def _grant_retry(self, call: Call[Any], link: Link, other: Link, now_ms: int) -> bool:
+        """Return True if the rules allow an attempt on `other`, and spend any token that it needs."""
         sent_at_ms = link.outstanding[call.id]
+        waited_ms = now_ms - sent_at_ms
         # An unused node may only seem idle, so the one that has served a call most recently must keep up too.
         others = (each for each in self._routes.links.values() if each is not link and each.is_healthy)
         latest = max(others, key=lambda each: each.served_at_ms, default=other)
         keeps_up = all(self._health.keeps_up(each, sent_at_ms, now_ms) for each in (other, latest))
         if link.rank > other.rank:
-            patience_ms = QUEUEING_SHARE * call.deadline_ms
-            if self._backlog and not call.skips_queue and now_ms - sent_at_ms <= patience_ms:
-                return False
-            fast_ms = max(self._health.silence_ms, FAST_SHARE * (now_ms - sent_at_ms))
-            is_fast = max(other.latency_ms, latest.latency_ms) <= fast_ms
-            silent_ms = now_ms - max(sent_at_ms, link.received_at_ms)
-            if (keeps_up and is_fast) or silent_ms >= _silent_ms_max(call):
-                return True
-        has_capacity = keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN
-        has_timed_out = now_ms - sent_at_ms >= call.timeout_ms
-        leaves_fault = has_timed_out and self._health.is_faulty(link)
-        return (has_capacity or leaves_fault) and self._budget.spend(self.calls, now_ms)
+            if self._backlog and not call.skips_queue and waited_ms <= QUEUEING_SHARE * call.deadline_ms:
+                return False  # Rule 1.
+            if now_ms - max(sent_at_ms, link.received_at_ms) >= _silent_ms_max(call):
+                return True  # Rule 2.
+            fast_ms = max(self._health.silence_ms, FAST_SHARE * waited_ms)
+            if keeps_up and max(other.latency_ms, latest.latency_ms) <= fast_ms:
+                return True  # Rule 3.
+        if keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN:
+            return self._budget.spend(self.calls, now_ms)  # Rule 4.
+        if waited_ms >= call.timeout_ms and self._health.is_faulty(link):
+            return self._budget.spend(self.calls, now_ms)  # Rule 5.
+        return False  # Rule 6.
 
 
 def take_backoff_ms(call: Call[Any]) -> int:
