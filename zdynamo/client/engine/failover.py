@@ -47,10 +47,10 @@ PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant
 MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
 BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
 BACKOFF_MAX_MS = 200
-RETRY_MS_MIN = 5  # Minimum remaining time for a retry.
+REMAINING_MS_MIN = 5  # Minimum remaining time for a retry.
 # A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
 # A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
-REFUSED_RETRY_MS_MIN = 250
+REFUSED_REMAINING_MS_MIN = 250
 
 
 class Failover:
@@ -196,9 +196,9 @@ class Failover:
 
     def has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
         """Return True if enough of the deadline remains for a retry at this time."""
-        needed_ms = RETRY_MS_MIN
+        needed_ms = REMAINING_MS_MIN
         if not call.attempts_open and call.policy.is_linearizable:
-            needed_ms = max(needed_ms, min(REFUSED_RETRY_MS_MIN, call.deadline_ms // 10))
+            needed_ms = max(needed_ms, min(REFUSED_REMAINING_MS_MIN, call.deadline_ms // 10))
         return call.due_ms - retry_at_ms >= needed_ms
 
     def _grant_retry(self, call: Call[Any], link: Link, other: Link, now_ms: int) -> bool:

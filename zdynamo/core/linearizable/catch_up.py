@@ -38,7 +38,7 @@ from zdynamo.protocol.peer import ReplicaRefused
 COPIES_MIN = 8  # Partitions that are copied concurrently, so that they share fsyncs. Distant sources raise this.
 TIMEOUT_MS = 2_000  # Minimum timeout of a page request.
 READMIT_MS = 1_000  # Interval between requests for readmission.
-RETRY_MS_MIN, RETRY_MS_MAX = 50, 2_000  # The delay before blocked partitions are retried doubles up to the maximum.
+BACKOFF_MS_MIN, BACKOFF_MS_MAX = 50, 2_000  # The delay before a retry of blocked partitions doubles up to the maximum.
 
 
 class Copy:
@@ -165,7 +165,7 @@ class Copier(Job):
         if is_in_partition(number, page.reached):
             copy.after[source] = max(page.reached, copy.after.get(source, b""))
         self._counters["transfers.pages"] += 1
-        self._catch_up.retry_ms = RETRY_MS_MIN
+        self._catch_up.retry_ms = BACKOFF_MS_MIN
         return True
 
 
@@ -182,7 +182,7 @@ class CatchUp(Service):
         self._copiers: list[Copier] = []
         self.queue: deque[Copy] = deque()
         self.forced: dict[int, int] = {}  # The partitions that an operator recovers, with the lowest term to promise.
-        self.retry_ms = RETRY_MS_MIN
+        self.retry_ms = BACKOFF_MS_MIN
         self._blocked: list[Copy] = []  # Too few sources were available.
         self._remaining = 0  # The partitions that are queued, blocked or being copied.
         self._countdown = Countdown("linearizable.remaining_ms")
@@ -204,7 +204,7 @@ class CatchUp(Service):
             if self.queue and self._votes.is_admitted(placement):
                 effects.append(LogEvent("linearizable.catching_up", {"count": self._remaining}))
         if self.queue or self._blocked:
-            self.retry_ms = RETRY_MS_MIN
+            self.retry_ms = BACKOFF_MS_MIN
             self._timer.by(self._step.now_ms)
         return effects
 
@@ -213,7 +213,7 @@ class CatchUp(Service):
         started = len(set(partitions).difference(self.forced))
         self.forced |= dict.fromkeys(partitions, term)
         if started:
-            self.retry_ms = RETRY_MS_MIN
+            self.retry_ms = BACKOFF_MS_MIN
             self._timer.by(self._step.now_ms)
         return started
 
@@ -243,7 +243,7 @@ class CatchUp(Service):
             return self._start_copiers() if self._remaining else [LogEvent("linearizable.caught_up", {})]
         if not self._blocked:
             self._timer.by(self._step.now_ms + self.retry_ms)
-            self.retry_ms = min(RETRY_MS_MAX, 2 * self.retry_ms)
+            self.retry_ms = min(BACKOFF_MS_MAX, 2 * self.retry_ms)
         self._blocked.append(copy)
         return []
 
