@@ -219,7 +219,7 @@ class Failover:
                 return True  # Rule 3.
         if keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN:
             return self._budget.spend(self.calls, now_ms)  # Rule 4.
-        if waited_ms >= call.timeout_ms and self._health.is_faulty(link):
+        if waited_ms >= call.timeout_ms and self._health.is_cut_off_or_slow(link):
             return self._budget.spend(self.calls, now_ms)  # Rule 5.
         return False  # Rule 6.
 
