@@ -1,6 +1,7 @@
 """Creates a backup by suspending record removal on all nodes, creating a checkpoint on each and copying the files.
 
 RocksDB's data files are immutable, so files from the previous backup or an interrupted one are reused.
+`retention.py` decides whether the new backup may replace earlier ones, and deletes those.
 """
 
 import asyncio
@@ -10,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
 from typing import Any, Literal
 
@@ -32,6 +32,7 @@ from zdynamo.backup.manifest import (
     manifest_format,
     new_digest,
 )
+from zdynamo.backup.retention import REATTACH, find_regression, prune
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
@@ -45,7 +46,6 @@ from zdynamo.core.membership.restored import (
     missing_members,
     with_checkpoints,
 )
-from zdynamo.core.store import KEYS_END
 from zdynamo.errors import BackupError, Refused, RequestError, StoreDamaged
 from zdynamo.protocol.client import (
     Checkpoint,
@@ -71,11 +71,6 @@ NO_VOTING_MAJORITY = (
     "see zdynamo status, or pass --partial"
 )
 WAIT = "wait until those nodes are up and have recovered, or pass --partial"
-REATTACH = (
-    "reattach the disks of the nodes that started empty, or restore them from an earlier backup; meanwhile, --partial "
-    "saves the remaining data; if you accept the loss, move the earlier backups to another directory, and use "
-    "--partial until 24 hours after the empty start"
-)
 
 Files = tuple[CheckpointFile, ...]
 Copied = dict[str, BackedUpFile]  # By file name.
@@ -116,7 +111,7 @@ async def create_backup(
             created = await _BackupWriter(client, folder, throttle=throttle, progress=progress).make(
                 _start_time(folder), allow_partial
             )
-            return replace(created, kept=_prune(folder, created, keep))
+            return replace(created, kept=prune(folder, created.path, created.manifest, keep))
     except Timeout:
         raise BackupError(f"another backup is in progress in {folder}: wait for it to finish") from None
     except OSError as error:
@@ -132,66 +127,6 @@ def _start_time(folder: Path) -> datetime:
         with suppress(ValueError, TypeError):  # The time in the manifest is damaged.
             return max(now, datetime.fromisoformat(newest.made_at) + timedelta(microseconds=1))
     return now
-
-
-def _prune(folder: Path, created: BackupResult, keep: int | None) -> list[Path]:
-    """Delete interrupted backups, and the cluster's oldest complete backups beyond `keep`.
-
-    The last backup before a loss may have the only copy of some keys. Keep such backups too, and return them.
-    """
-    for unfinished in folder.glob(f"*{UNFINISHED}"):
-        shutil.rmtree(unfinished)
-    if keep is None or created.manifest.partial:
-        return []
-    backups = {created.path: created.manifest} | dict(_complete_backups(folder, created.manifest.cluster.id))
-    paths = [path for path in backups if not path.is_symlink()]
-    kept = [old for new, old in pairwise(paths[keep - 1 :]) if _has_loss_between(old, new, backups)]
-    for path in [path for path in paths[keep:] if path not in kept]:
-        expired = path.with_name(path.name + UNFINISHED)
-        rename_durably(path, expired)  # A partly deleted backup must not look complete.
-        shutil.rmtree(expired)
-    return kept
-
-
-def _has_loss_between(old: Path, new: Path, backups: Mapping[Path, Manifest]) -> bool:
-    """Return True if the cluster may have lost data between two backups, or if the newer one is unreadable."""
-    if not backups[old].cluster.layout.may_change(backups[new].cluster.layout.member_ids):
-        return True  # Half of the owners are gone. Survivors that already own every partition record no loss.
-    latest_ms = _latest_loss_ms(new, backups[new])
-    return latest_ms is None or latest_ms > (_latest_loss_ms(old, backups[old]) or 0)
-
-
-def _complete_backups(folder: Path, cluster: str) -> list[tuple[Path, Manifest]]:
-    """Return the complete backups of a cluster, newest first."""
-    return [(path, each) for path, each in backups_in(folder) if each.cluster.id == cluster and not each.partial]
-
-
-def _find_regression(folder: Path, cluster: BackedUpCluster, emptied_at_ms: Mapping[NodeId, int]) -> str:
-    """Return the cause and remedy if a new backup may lack writes of the last complete one, or an empty string.
-
-    A node reports an empty start for only a day, but its store records `emptied_at_ms` until its disk returns.
-    """
-    for path, previous in _complete_backups(folder, cluster.id)[:1]:
-        accepted_ms = (_latest_loss_ms(path, previous) or 0) if any(emptied_at_ms.values()) else 0
-        if emptied := sorted(node.name for node in cluster.members if emptied_at_ms.get(node.id, 0) > accepted_ms):
-            return f"the backup could miss keys that {', '.join(emptied)} lost after {path}: {REATTACH}"
-        if cluster.layout.number < previous.cluster.layout.number:
-            return (
-                f"the nodes have an older layout than {path}, so they may be cut off: use another --node, or pass "
-                "--partial; if you rolled the cluster back, move the earlier backups to another directory"
-            )
-    return ""
-
-
-def _latest_loss_ms(backup: Path, manifest: Manifest) -> int | None:
-    """Return the latest time at which a store of a backup recorded a loss, or 0. Return None if none is readable."""
-    times_ms = []
-    for node, files in manifest.files.items():
-        with suppress(StoreDamaged, OSError):
-            states = verify_checkpoint(backup / node, files, backup.parent, start=KEYS_END)
-            # An empty owner that learns of the loss from a peer records its empty start later than the loss.
-            times_ms.append(max((max(each.loss_at_ms, each.emptied_at_ms) for each in states), default=0))
-    return max(times_ms, default=None)
 
 
 class _BackupWriter:
@@ -230,7 +165,7 @@ class _BackupWriter:
             files=dict(zip((node.id for node in nodes), copied, strict=True)),
         )
         emptied_at_ms = await self._verify(draft, manifest)
-        if regression := await asyncio.to_thread(_find_regression, self._folder, cluster, emptied_at_ms):
+        if regression := await asyncio.to_thread(find_regression, self._folder, cluster, emptied_at_ms):
             if not allow_partial:
                 shutil.rmtree(draft)  # Otherwise each scheduled backup would leave one until an operator acts.
                 raise BackupError(regression)
