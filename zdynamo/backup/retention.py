@@ -8,10 +8,9 @@ from pathlib import Path
 
 from zdynamo.backup.manifest import UNFINISHED, Manifest, backups_in
 from zdynamo.core.membership.restored import BackedUpCluster
-from zdynamo.core.store import KEYS_END
 from zdynamo.errors import StoreDamaged
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.storage.verify import verify_checkpoint
+from zdynamo.storage.verify import read_partition_states
 from zdynamo.system.durable import rename_durably
 
 REATTACH = (
@@ -75,7 +74,7 @@ def _latest_loss_ms(backup: Path, manifest: Manifest) -> int | None:
     times_ms = []
     for node, files in manifest.files.items():
         with suppress(StoreDamaged, OSError):
-            states = verify_checkpoint(backup / node, files, backup.parent, start=KEYS_END)
+            states = read_partition_states(backup / node, files, backup.parent)
             # An empty owner that learns of the loss from a peer records its empty start later than the loss.
             times_ms.append(max((max(each.loss_at_ms, each.emptied_at_ms) for each in states), default=0))
     return max(times_ms, default=None)

@@ -11,6 +11,7 @@ from rocksdict import Options
 
 from zdynamo.core.replica.partitions import KEY as PARTITION_KEY
 from zdynamo.core.replica.partitions import SavedPartition
+from zdynamo.core.store import KEYS_END
 from zdynamo.errors import StoreDamaged
 from zdynamo.storage.rocksdb_directory import is_environment_error, open_rocksdb, table_options
 from zdynamo.system.platforms import IS_WINDOWS
@@ -54,6 +55,11 @@ def verify_checkpoint(
     if unlisted := {name for name in files if name.endswith(".sst")} - listed:
         raise StoreDamaged(f"its MANIFEST does not list {min(unlisted)}")
     return states
+
+
+def read_partition_states(checkpoint: Path, files: Collection[str], scratch: Path) -> list[SavedPartition]:
+    """Return the result of `verify_checkpoint`, or raise its errors, without reading the records."""
+    return verify_checkpoint(checkpoint, files, scratch, start=KEYS_END)
 
 
 def _link(source: Path, link: Path) -> None:
