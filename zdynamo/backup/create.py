@@ -143,7 +143,7 @@ class _BackupWriter:
     async def make(self, now: datetime, allow_partial: bool) -> BackupResult:
         path = self._folder / now.strftime(NAME_FORMAT)
         draft = path.with_suffix(UNFINISHED)
-        cluster, nodes, created, partial = await self._checkpoints(allow_partial)
+        cluster, nodes, created, lacks_writes = await self._checkpoints(allow_partial)
         self._progress(total=sum(file.size for files in created for file in files))
         _delete_unusable(
             self._folder,
@@ -156,20 +156,21 @@ class _BackupWriter:
             for each in copying:
                 each.cancel()
             await self._drop(nodes)
+        files = dict(zip((node.id for node in nodes), copied, strict=True))
+        emptied_at_ms = await self._verify(draft, nodes, files)
+        regression = await asyncio.to_thread(find_regression, self._folder, cluster, emptied_at_ms)
+        if regression and not allow_partial:
+            shutil.rmtree(draft)  # Otherwise each scheduled backup would leave one until an operator acts.
+            raise BackupError(regression)
+        partial = lacks_writes or bool(regression)
         manifest = Manifest(
             format=manifest_format(cluster, partial=partial),
             partial=partial,
             version=__version__,
             made_at=now.isoformat(timespec="microseconds"),
             cluster=cluster,
-            files=dict(zip((node.id for node in nodes), copied, strict=True)),
+            files=files,
         )
-        emptied_at_ms = await self._verify(draft, manifest)
-        if regression := await asyncio.to_thread(find_regression, self._folder, cluster, emptied_at_ms):
-            if not allow_partial:
-                shutil.rmtree(draft)  # Otherwise each scheduled backup would leave one until an operator acts.
-                raise BackupError(regression)
-            manifest = replace(manifest, format=manifest_format(cluster, partial=True), partial=True)
         (draft / MANIFEST_NAME).write_bytes(msgspec.json.format(msgspec.json.encode(manifest), indent=1))
         for progress in draft.glob(f"*{PROGRESS}"):
             progress.unlink()
@@ -177,16 +178,18 @@ class _BackupWriter:
         rename_durably(draft, path)
         return BackupResult(path, manifest, self._copied)
 
-    async def _verify(self, draft: Path, manifest: Manifest) -> dict[NodeId, int]:
+    async def _verify(
+        self, draft: Path, nodes: list[MemberRecord], files: Mapping[NodeId, Copied]
+    ) -> dict[NodeId, int]:
         """Read every copied store. File digests cannot reveal damage that was already on the node's disk.
 
         Return for each node the time at which it failed to recover all writes after an empty start, or 0.
         """
         emptied_at_ms = {}
         self._progress(description="verifying", completed=0)
-        for node in manifest.nodes:
+        for node in nodes:
             try:
-                states = await asyncio.to_thread(verify_checkpoint, draft / node.id, manifest.files[node.id], draft)
+                states = await asyncio.to_thread(verify_checkpoint, draft / node.id, files[node.id], draft)
             except StoreDamaged as error:
                 for copy in self._folder.glob(f"*{UNFINISHED}/{node.id}"):  # The next backup must not reuse these.
                     shutil.rmtree(copy)
@@ -196,7 +199,7 @@ class _BackupWriter:
                     f"the store of {node.name} is damaged ({error}): repeat the backup after that node has salvaged "
                     "its store; earlier backups are unchanged"
                 ) from None
-            self._progress(advance=manifest.size_of([node]))
+            self._progress(advance=sum(file.size for file in files[node.id].values()))
             emptied_at_ms[node.id] = max((each.emptied_at_ms for each in states), default=0)
         return emptied_at_ms
 
@@ -234,10 +237,10 @@ class _BackupWriter:
                 continue
             cluster = with_checkpoints(backed_up(self._id, topology), created)
             reports = {node.id: each for node, each in zip(nodes, created, strict=True)}
-            partial = bool(missing) or topology.is_forming or lacks_voters(topology.layout, reports)
+            lacks_writes = bool(missing) or topology.is_forming or lacks_voters(topology.layout, reports)
             is_current = all(cluster.is_current(each) and not is_outdated(nodes, each) for each in topologies)
-            if is_current and (allow_partial or not partial):
-                return cluster, nodes, [each.files for each in created], partial
+            if is_current and (allow_partial or not lacks_writes):
+                return cluster, nodes, [each.files for each in created], lacks_writes
             reason = "a member, the layout or the feature level changed during every attempt"
         raise BackupError(f"cannot checkpoint all nodes at the same time: {reason}")
 
