@@ -7,11 +7,12 @@ from msgspec.structs import replace
 from support.scripted_members import ANY_ID, at_level
 from support.snapshots import description, snapshot
 
+from zdynamo import __version__
 from zdynamo.protocol.client import DescribeNode, FinalizeStarted, FinalizeUpgrade
 from zdynamo.protocol.levels import NEWEST_LEVEL, RELEASES, FeatureLevel
 
 OLD, NEW = NEWEST_LEVEL - 1, NEWEST_LEVEL
-ROLLBACK = f"Rollback is possible, to zdynamo {RELEASES[OLD]} or later."
+ROLLBACK = f"Feature level {OLD} is active. Nodes can run {RELEASES[OLD]} or later."
 READY = "Every node is upgraded. To finish, run zdynamo upgrade finalize."
 FINALIZED = f"The upgrade is finalized: feature level {NEW} is active."
 SILENT = "b does not respond: start it, or remove it"
@@ -33,9 +34,22 @@ def node(name, active=OLD, prepared=OLD, **statistics):
         (
             node("b", prepared=NEW),
             f"9.9 | {NEW}-{NEW} | {OLD} ({NEW} prepared)",
-            ["Finalizing has begun. Rollback is not possible.", READY],
+            [
+                f"Feature level {OLD} is active. Nodes can run {RELEASES[NEW]} or later.",
+                "Finalizing has begun, and cannot be undone.",
+                READY,
+            ],
         ),
-        (node("b", NEW, NEW), f"9.9 | {NEW}-{NEW} | {NEW}", [FINALIZED]),
+        (
+            node("b", NEW, NEW),
+            f"9.9 | {NEW}-{NEW} | {NEW}",
+            [f"Feature level {NEW} is active. Nodes can run {RELEASES[NEW]} or later."],
+        ),
+        (
+            replace(node("b", 99, 99), highest_level=99),
+            "9.9 | 99-99 | 99",
+            [f"Feature level 99 is active. Nodes can run only releases after {__version__}."],
+        ),
     ],
 )
 def test_the_status_shows_each_member_and_the_next_step(scripted, b, cells, verdict):

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from zdynamo import __version__
 from zdynamo.admin.snapshot import ClusterSnapshot, responder_address, take_snapshot
 from zdynamo.admin.upgrades import find_obstacles, members_below_newest, upgrade_document
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
 COLUMNS = ("NAME", "ADDRESS", "STATE", "VERSION", "SUPPORTS", "LEVEL")
 ACTIVATION_TIMEOUT_S = 30.0
 POLL_INTERVAL_S = 0.1
-FINALIZED = f"The upgrade is finalized: feature level {NEWEST_LEVEL} is active."
 
 upgrade = typer.Typer(
     name="upgrade",
@@ -33,7 +33,7 @@ upgrade = typer.Typer(
 def status(
     nodes: NodesOption = DEFAULT_NODES, timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS, as_json: JsonOption = False
 ) -> None:
-    """Show the version and feature level of every member.
+    """Show the version and feature level of every member, and which releases the nodes can run.
 
     SUPPORTS is the range of feature levels that a node can run at. LEVEL is the level that it uses.
 
@@ -45,13 +45,13 @@ def status(
         show_json(document)
         return
     show_table(COLUMNS, map(_row, document["members"]))
+    oldest = document["oldest_release"]
+    releases = f"{oldest} or later" if oldest else f"only releases after {__version__}"
+    print(f"Feature level {document['level']} is active. Nodes can run {releases}.")
     if document["finalized"]:
-        print(FINALIZED)
         return
-    if document["can_roll_back"]:
-        print(f"Rollback is possible, to zdynamo {document['oldest_release']} or later.")
-    else:
-        print("Finalizing has begun. Rollback is not possible.")
+    if not document["can_roll_back"]:
+        print("Finalizing has begun, and cannot be undone.")
     obstacles = [f"To finalize: {obstacle}" for obstacle in document["obstacles"]]  # The operator may be rolling back.
     for line in obstacles or ["Every node is upgraded. To finish, run zdynamo upgrade finalize."]:
         show_line(line)
@@ -76,7 +76,7 @@ def finalize(
     if as_json:
         show_json(upgrade_document(snapshot))
     else:
-        print(FINALIZED)
+        print(f"The upgrade is finalized: feature level {NEWEST_LEVEL} is active.")
 
 
 def _start(snapshot: ClusterSnapshot, timeout_ms: int) -> None:
