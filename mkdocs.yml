@@ -22,6 +22,9 @@ theme:
       primary: blue grey
       toggle: {icon: material/weather-sunny, name: Light}
 
+extra_css:
+  - tables.css
+
 plugins:
   - search:
       separator: '[\s\-,.:;()\[\]"/=]+' # so that "(TTL)" and "storage.durability" match their words

@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
+PYTHON_CLIENTS = ("`Client`", "`AsyncClient`")
 
 
 def first_table(text: str) -> list[list[str]]:
@@ -18,7 +19,7 @@ def test_the_rates_in_the_readme_equal_those_in_the_summary_of_the_benchmarks() 
     summary = first_table((ROOT / "docs" / "reference" / "benchmarks.md").read_text())
 
     *quoted, _latencies = first_table(performance)
-    measured = [[label, zdynamo, etcd] for label, zdynamo, etcd in summary]
+    measured = [[label, zdynamo, etcd] for label, client, zdynamo, etcd in summary if client in PYTHON_CLIENTS]
 
     assert len(quoted) == 3
     assert [row for row in quoted if row not in measured] == []
@@ -38,10 +39,10 @@ def test_the_web_figures_in_the_readme_equal_those_of_the_benchmark_of_web_appli
     section = (ROOT / "README.md").read_text().split("\n## Keep users logged in\n")[1]
     web = (ROOT / "docs" / "reference" / "benchmarks.md").read_text().split("\n### Web applications\n")[1]
 
-    django = [row for row in first_table(web) if row[0].startswith("Django")]
-    measured = [
-        [*counts, f"{p50.split()[0]} ms", f"{p99_9.split()[0]} ms"]
-        for _site, _runs, *counts, p50, _p99, p99_9, _max in django
-    ]
+    latencies = {
+        site: [f"{p50.split()[0]} ms", f"{p99_9.split()[0]} ms"]
+        for site, p50, _p99, p99_9, _max in first_table(web[web.index("| Latency |") :])
+    }
+    measured = [[*counts, *latencies[site]] for site, _runs, *counts in first_table(web) if site.startswith("Django")]
 
     assert [figures for _store, *figures in first_table(section)] == measured

@@ -2,7 +2,7 @@
 
 import pytest
 from benchmarks.rebalance import join_in_wave
-from benchmarks.tables.background import BASELINE, tabulate_sessions
+from benchmarks.tables.background import tabulate_sessions
 from benchmarks.volume import sessions
 from msgspec.structs import replace
 
@@ -39,12 +39,16 @@ def test_sessions_fail_if_reaping_falls_behind():
     ]
 
 
-def test_the_p99_of_sessions_is_compared_with_the_earlier_release_and_not_the_control():
-    current = sessions.Result([replace(ROW, is_expiring=False, p99_ms=1), ROW])
+def test_each_row_of_sessions_follows_its_control_and_has_its_failed_puts():
+    control = replace(ROW, is_expiring=False)
 
-    sample = tabulate_sessions(current, sessions.Result([replace(ROW, p99_ms=5)]))
+    sample = tabulate_sessions(sessions.Result([control, replace(control, rate=500), replace(ROW, failed=3)]))
 
-    assert sample["Ordinary, 25, expiry"][f"p99 / {BASELINE}"] == 2
+    assert [(title, cells["Failed"]) for title, cells in sample.items()] == [
+        ("Ordinary, 25, control", 0),
+        ("Ordinary, 25, expiry", 3),
+        ("Ordinary, 500, control", 0),
+    ]
 
 
 def test_linearizable_sessions_expire_after_their_receipts_and_are_measured_for_whole_periods():

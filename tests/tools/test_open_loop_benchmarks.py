@@ -117,6 +117,19 @@ def test_slow_nodes_have_a_table_and_a_plot(tmp_path):
     assert "p99, ms" in (tmp_path / "generated" / "overload.svg").read_text()
 
 
+def test_tables_and_plots_omit_a_baseline(tmp_path):
+    loads = [DOUBLE_LOAD, replace(DOUBLE_LOAD, system="zdynamo 0.7")]
+    slow = overload.Result(cores=0.1, clients=4, stall_seconds=3, recovery_seconds=12, rows=loads)
+    joins = service_level.Result(9, [JOIN, replace(JOIN, system="zdynamo 0.7")])
+    sections = {"overload": Section("", 1, 10, overload=slow), "service-level": Section("", 1, 0, service_level=joins)}
+    (tmp_path / "generated").mkdir()
+
+    text = write_page(sections, tmp_path).read_text()
+
+    assert text.count("| zdynamo |") == 2
+    assert "zdynamo 0.7" not in text + (tmp_path / "generated" / "overload.svg").read_text()
+
+
 def test_an_unknown_baseline_is_a_usage_error():
     with pytest.raises(WrongUsage, match="pass a release, a git commit, or a checkout"):
         targets.find_interpreters(["no-such-commit"])

@@ -4,7 +4,7 @@ import pytest
 from benchmarks import page
 from benchmarks.redis_gateway import idle_connections, redis_benchmark, sentinel_clients
 from benchmarks.redis_gateway.redis_benchmark import COMMANDS, GATEWAY, NATIVE, REDIS_SETTINGS, Sample
-from benchmarks.redis_gateway.writers import LIBRARIES
+from benchmarks.redis_gateway.writers import LIBRARIES, count_failed
 from support.hosts import needs_hosts
 
 from zdynamo.console import WrongUsage
@@ -29,7 +29,7 @@ def test_missing_redis_is_reported(tool) -> None:
 
 def test_the_sentinel_section_shows_the_median_and_worst_gap_and_all_losses(tmp_path):
     rounds = [
-        sentinel_clients.Figures(dict.fromkeys(LIBRARIES, gap_ms), acknowledged=1000, lost=lost)
+        sentinel_clients.Figures(dict.fromkeys(LIBRARIES, gap_ms), acknowledged=1000, lost=lost, failed=2)
         for gap_ms, lost in [(100, 0), (900, 2), (200, 1)]
     ]
     versions = dict.fromkeys(["Redis", *LIBRARIES], "1")
@@ -37,7 +37,12 @@ def test_the_sentinel_section_shows_the_median_and_worst_gap_and_all_losses(tmp_
 
     text = page.write_page({"sentinel": page.Section("", 3, 5.0, sentinel=comparison)}, tmp_path).read_text()
 
-    assert "| kill | Redis | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 3 of 3,000 |" in text
+    assert "| kill | Redis | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 0.2 (0.1 to 0.9) | 3 of 3,000 | 6 |" in text
+
+
+def test_the_failed_writes_of_a_client_are_the_gaps_in_its_acknowledged_keys():
+    assert count_failed(["ioredis:0", "ioredis:1"]) == 0
+    assert count_failed(["ioredis:1", "ioredis:2", "ioredis:10"]) == 8
 
 
 @pytest.mark.release

@@ -6,7 +6,8 @@ import msgspec
 import peers
 import pytest
 from benchmarks import report
-from benchmarks.tables import TABLES, everyday, gets, summary, throughput
+from benchmarks.tables import TABLES, data_size, everyday, gets, summary, throughput
+from benchmarks.volume import expiry
 from harness.output import format_figure
 from msgspec.structs import replace
 
@@ -90,16 +91,24 @@ def test_the_machine_is_stated_once_and_each_section_has_its_version_name_and_ex
     assert "*zdynamo 0.5.0, 1 core, June 2027, Python version not recorded: one run* (`--only expiry`)" in text
 
 
-def test_large_stores_share_a_table_and_keep_their_own_versions(tmp_path):
-    saved = report.run(report.Options(render=True, folder=_copy_published(tmp_path))).sections
-    larger = report.Section("zdynamo 9.9", 1, 0.0, {"Uncached gets per second": {"Result": 7.0}})
+def test_expiry_shows_its_failed_puts(tmp_path):
+    result = expiry.Result([expiry.Row(until_s=1, puts_s=600, backlog=70)] * expiry.ROWS, failed_puts=1_234)
+    section = report.Section("", 1, 1.0, {"Ordinary": data_size.tabulate_expiry(result)})
 
-    merged = report.write_page({"volume": saved["volume"], "ten-million": larger}, tmp_path).read_text()
-    alone = report.write_page({"ten-million": larger}, tmp_path).read_text()
+    page = report.write_page({"expiry": section}, tmp_path)
 
-    assert "| Uncached gets per second | - | - | 7 |" in merged and "| Puts per second |" in merged
-    assert "*zdynamo 9.9" in merged
-    assert "| Uncached gets per second | 7 |" in alone
+    assert "| Ordinary | 600 | 1,234 | 70 | 70 |" in page.read_text()
+
+
+def test_the_comparison_omits_a_baseline_but_not_the_errors_of_a_system_without_a_ratio(tmp_path):
+    ours = peers.Row("put", 64, peers.FSYNC, ops_s=9, client_us=1, errors=0, p99_ms=1, ratios={peers.BASELINE: 1})
+    others = [replace(ours, system=name, errors=5, ratios={}) for name in (peers.BASELINE, "etcd, fsync")]
+    comparison = peers.Comparison([ours, *others], {peers.BASELINE: "0.7.0"}, rounds=1, seconds=1.0)
+
+    text = report.write_page({"peers": report.Section("", 1, 1.0, comparison=comparison)}, tmp_path).read_text()
+
+    assert "Puts, 64 in flight: 5 requests failed (etcd, fsync)." in text
+    assert "0.7.0" not in text and "baseline" not in text
 
 
 def test_the_summary_quotes_the_tables_including_their_errors(tmp_path, peers_json):
@@ -107,7 +116,7 @@ def test_the_summary_quotes_the_tables_including_their_errors(tmp_path, peers_js
 
     opening = (tmp_path / "benchmarks.md").read_text().split("\n## ")[0]
     assert [line for line in opening.splitlines() if line.startswith("| [")] == [
-        "| [Puts per second, 64 in flight](#comparison-with-etcd-and-redis) | 1,000, 3 errors | 2,000 |"
+        "| [Puts per second, 64 in flight](#comparison-with-etcd-and-redis) | `AsyncClient` | 1,000, 3 errors | 2,000 |"
     ]
     assert f"three nodes of zdynamo {__version__}," in opening
 
@@ -115,7 +124,7 @@ def test_the_summary_quotes_the_tables_including_their_errors(tmp_path, peers_js
 def test_the_published_summary_has_every_row():
     page = (report.Options().folder / "benchmarks.md").read_text()
 
-    assert [title for title, *_ in summary.ROWS if f"| [{title}](" not in page] == []
+    assert page.split("\n## ")[0].count("\n| [") == len(summary.ROWS)
 
 
 def test_each_figure_of_a_saved_cell_has_its_own_table(tmp_path):

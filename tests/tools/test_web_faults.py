@@ -75,7 +75,9 @@ def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_errors(tmp_
 
     text = page.write_page({"web": section}, tmp_path).read_text()
 
-    assert "| Django on zdynamo | 3 | 3 | 3 | 0 | 0 | 0 | 2 (1 to 9) |" in text
+    assert "| Django on zdynamo | 3 | 3 | 3 | 0 | 0 | 0 |\n" in text
+    assert "| Django on zdynamo | 2 (1 to 9) | 2 (1 to 9) | 2 (1 to 9) | 2 (1 to 9) |" in text
+    assert "These latencies need spare CPU time." in text
     assert "| Django on zdynamo | 2 (1 to 9), 3 failed |" in text
     assert "Error in a site." in text
     assert not section.is_valid

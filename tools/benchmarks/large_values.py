@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from zdynamo import Client, Value
 from zdynamo.console import note
+from zdynamo.devtools.local_cluster import ClusterFailed
 
 LIMIT_LINK = "ip link set lo up mtu 1500 && tc qdisc add dev lo root tbf rate 10mbit burst 32kb latency 30ms"
 
@@ -34,6 +35,8 @@ def measure_memory(cluster: KillableCluster, db: Client) -> dict[str, object]:
         db.put(key, value, w=len(cluster.children))
     before = {node: node.reset_peak() for node in processes_of(cluster)}
     correct = sum(isinstance(found, Value) and found.value == value for found in db.get_many(keys).values())
+    if correct < len(keys):
+        raise ClusterFailed(f"{len(keys) - correct} of {len(keys)} gets failed or returned a wrong value")
     return {"values_read": correct, "added_mib": [(node.peak_bytes - size) // MIB for node, size in before.items()]}
 
 

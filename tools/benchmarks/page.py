@@ -33,13 +33,15 @@ from benchmarks.watches.watch import Result as WatchResult
 from benchmarks.wide_area.deployment import ROUND_TRIPS_MS
 from benchmarks.wide_area.sites import SiteLatencies
 
-INTRODUCTION = """Each table is from one shared machine that runs the nodes and their clients{machine}. Machines and
-their speeds vary, so compare only figures that were measured together.
-Rounds of one workload can differ by a factor of two, so a
-small difference between medians shows nothing."""
+INTRODUCTION = """In each section, one shared machine runs the nodes and their clients.{machine} Machines with the same
+description can differ in speed, so compare figures only within a section. Rounds of one workload can differ by a factor
+of two, so a small difference between medians shows nothing."""
 FIGURES = """Most figures have two significant digits. A figure from several rounds is their median, followed by their
 range if they were saved. Failed requests are exact sums over all rounds. Unless stated otherwise, clusters have
 three nodes, N=3, R=W=2, and 10,000 keys with 100-byte values, which fit in a node's record cache."""
+CLIENTS = """`Client` and `AsyncClient` are the Python clients that applications use. The *load generator* is that of
+`zdynamo bench`, which routes requests as they do, but never retries. A *minimal client* is written for a benchmark, and
+uses the wire protocol directly. Both need less CPU time than a client library, and therefore reach higher rates."""
 COMMANDS = """The line in italics below a measurement gives its version, its rounds, any difference in the machine or
 date, and its name for this command:"""
 COMMAND = "```sh\nmake bench ARGS='--only NAME'\n```"
@@ -56,7 +58,7 @@ acknowledgement. A node is killed with SIGKILL and paused with SIGSTOP. A slow n
 ms in each direction. An isolated node's packets to and from its peers are dropped, but the client still reaches it.
 zdynamo uses `AsyncClient` with the default settings. Ordinary buckets are eventually consistent, whereas etcd's reads
 are linearizable."""
-AVAILABILITY_ETCD = """etcd has its default settings, including an election timeout of 1 s. Its client uses all
+AVAILABILITY_ETCD = """etcd has its default settings, including an election timeout of 1 s. Its minimal client uses all
 endpoints in turn, and avoids one that fails or takes {retry_ms} ms until a background read succeeds. It then repeats
 the request on a healthy endpoint, and accepts the first response. This retry timeout is the lower bound of etcd's p99.9
 when a follower is paused, slow or isolated."""
@@ -65,8 +67,11 @@ three servers in turn is stopped and restarted, killed, isolated from the other 
 each. Counts are sums over the runs. Latencies are in milliseconds and count from the scheduled time."""
 WEB_METHOD = """Each run is a [web test](../design/verification.md#web-applications) on a new cluster, with two workers
 of gunicorn, uvicorn or Node. The runs of Django {Django} alternate, and each of its pages also uses the cache. The next
-fault waits until all servers have rejoined, so the runs differ in length. Logouts race a save only in the Python sites
-on zdynamo, because the libraries for Redis can undo such a logout."""
+fault waits until all servers have rejoined, so the runs differ in length. The Python sites on zdynamo use the session
+stores of `zdynamo.web`, and there the test also logs out during a save. It omits that race on Redis and on the Redis
+gateway, so their undone logouts do not include it."""
+WEB_WARNING = """**These latencies need spare CPU time.** The nodes, the web workers and the users share the machine's
+cores. If it cannot sustain the rate, pages queue and can take many seconds."""
 WEB_REDIS = """Redis {Redis} has a primary and two replicas, each with a sentinel, and `appendfsync always`. It fails
 over early (`down-after-milliseconds {down_after_ms}`), and an isolated primary soon refuses writes
 (`min-replicas-to-write 1`, `min-replicas-max-lag 1`). Django uses redis-py {redis-py} with the retries of the
@@ -96,14 +101,14 @@ latency in milliseconds and CPU time per operation in microseconds are medians o
 rates of the same round, so it can differ from the quotient of the medians.
 CPU time is that of the nodes, plus the gateway if there is one, plus the client."""
 PEERS_ROWS = """Requests *in flight* share one pipelining client, whereas each *connection* is an independent client
-with one request. Unless a row names `Client` or `AsyncClient`, the clients are minimal load generators. Those two are
-compared with etcd's Python client aetcd, and with a minimal Redis client. The Redis gateway and HTTP rows use one
-gateway, and are compared with etcd's gRPC and JSON interfaces."""
+with one request. `Client` and `AsyncClient` are compared with etcd's Python client aetcd. The Redis gateway and HTTP
+rows use minimal clients and one gateway, and are compared with etcd's gRPC and JSON interfaces. zdynamo's other rows
+use the load generator. Apart from aetcd, the clients of etcd and Redis are minimal clients."""
 LINEARIZABLE = """`tools/bench.py linearizable` keeps {in_flight} requests in flight from one minimal client. Increments
 use {in_flight} connections, and a compare-and-swap loop on etcd. The write gap is the longest interval between
-acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts).
-A ratio is the median of zdynamo's figure divided by etcd's in the same round. Increments have none, because the
-methods differ."""
+acknowledged writes when the key's first owner, or etcd's leader, fails (median of {failures}, default timeouts). For
+the gap, zdynamo uses `Client`, and a minimal client writes to a follower of etcd every 10 ms. A ratio is the median of
+zdynamo's figure divided by etcd's in the same round. Increments have none, because the methods differ."""
 WATCH = """`tools/bench.py watch` times {samples} puts and gets in milliseconds, each after a short pause. The clock
 starts before the put is sent, and stops when a watch on another connection delivers the value. zdynamo uses `Client`,
 and etcd a minimal client. Only the first row acknowledges puts before fsync."""
@@ -111,25 +116,26 @@ WATCH_COSTS = """{watches:,} idle key watches changed a node's CPU use from {wit
 of a core. While a Python and an HTTP consumer were stopped for {seconds:g} s and {puts:,} puts, the resident memory
 with the memory engine was:"""
 VOLUME = """`tools/bench.py volume` stores {keys:,} keys on each node, which fit in zdynamo's cache, and keeps
-{in_flight} requests for random keys in flight. A put completes after fsync on two nodes, and only etcd's reads are
-linearizable. Only zdynamo restarts with an empty page cache. The restarted etcd member is a follower.
-Rows other than gets and puts are measured once. See [Sizing](../operations/sizing.md#size-a-node) for larger stores."""
+{in_flight} requests for random keys in flight. zdynamo uses the load generator, and etcd a minimal client. A put
+completes after fsync on two nodes, and only etcd's reads are linearizable. Only zdynamo restarts with an empty page
+cache. The restarted etcd member is a follower. Rows other than gets and puts are measured once. See
+[Sizing](../operations/sizing.md#size-a-node) for larger stores."""
 VOLUME_NOTE = """The table omits etcd's gets. They are several times slower here than in the other sections, which may
 be an artefact of this benchmark, and would favour zdynamo."""
-TEN_MILLION = "The last column of the previous table is a separate measurement."
 SENTINEL = """`tools/bench.py sentinel-clients` runs three client libraries at the same time, with the settings of
 [Redis failover](../guide/redis-failover.md). Each sets new keys, with {interval_ms} ms between commands, while the
-server that it uses fails. Cells show the longest interval between acknowledged writes in seconds.
-Lost writes are the acknowledged keys that the surviving servers lack, over all clients and rounds."""
+server that it uses fails. Cells show the longest interval between acknowledged writes in seconds. Lost writes are the
+acknowledged keys that the surviving servers lack, over all clients and rounds. Failed writes returned an error despite
+the retries of the library."""
 SENTINEL_METHOD = """Each of three servers has its own network namespace, and runs a node with its gateway, or Redis
 {version} with a sentinel (`down-after-milliseconds {down_after_ms}`, `appendfsync always`). `kill` sends SIGKILL to its
 processes, and `freeze` SIGSTOP. `isolate` drops its packets to and from the other servers, and `unreachable` also those
 of the clients. A fault lasts until every client has written again after the failover. An isolated Redis primary keeps
 acknowledging writes, so its gaps are short and its losses grow with the fault. `min-replicas-to-write`, off by default,
 would limit them."""
-REDIS = """`tools/bench.py redis-benchmark` uses {connections} connections to one gateway. The ratio divides its
-requests per second by those of `AsyncClient` on the same bucket, and is the median of the ratios of the rounds. Redis
-{version} is one server without replicas."""
+REDIS = """`tools/bench.py redis-benchmark` runs Redis's `redis-benchmark` with {connections} connections to one
+gateway, or to Redis. The ratio divides its requests per second by those of `AsyncClient` on the same bucket, and is the
+median of the ratios of the rounds. Redis {version} is one server without replicas."""
 IDLE_CONNECTIONS = """{connections:,} idle connections add {zdynamo} MiB of resident memory to a gateway, and {redis}
 MiB to Redis (`tools/bench.py idle-connections`, one run)."""
 IMPORT = """`tools/bench.py redis-import` runs `zdynamo import --follow` on {keys:,} keys of Redis {version}, while a
@@ -141,7 +147,6 @@ DURABILITY = {
     FSYNC: "**On disk.** A put completes after fsync on two nodes. etcd's reads are linearizable in every row.",
     MEMORY: "**In memory.** A put completes on two nodes. Redis reads one node, and zdynamo reads two.",
 }
-EARLIER_RELEASE = """**Earlier release.** Each release uses its own nodes, gateways and clients, with fsync."""
 CHAPTERS = {  # The sections of each chapter, in the order of the page.
     "Failures": ("availability", "web", "web-outages", "linearizable-faults", "detection"),
     "Throughput": (
@@ -219,13 +224,13 @@ def write_page(sections: dict[str, Section], folder: Path) -> Path:
     """Write benchmarks.md and its plots to `folder`, and return the page's path."""
     conditions = Counter(tuple(section.environment.split(", ")[1:]) for section in sections.values())
     usual = max(conditions, key=conditions.__getitem__, default=())
-    introduction = INTRODUCTION.format(machine=f": {', '.join(usual)}" if usual else "")
-    rendered = {name: list(_render(name, sections, folder)) for name in SECTIONS if name in sections}
+    introduction = INTRODUCTION.format(machine=f" The usual conditions are {', '.join(usual)}." if usual else "")
+    rendered = {name: list(_render(name, sections[name], folder)) for name in SECTIONS if name in sections}
     versions = {name: each.environment.split(", ")[0].removeprefix("zdynamo ") for name, each in sections.items()}
     blocks = ["# Benchmarks"]
     if rows := list(summary.summarize(rendered)):
-        blocks += [summary.describe(versions), format_table(summary.HEADER, rows)]
-    blocks += [introduction, FIGURES, COMMANDS, COMMAND, COMMAND_EFFECT]
+        blocks += [summary.describe(versions), format_table(summary.HEADER, rows, labels=2)]
+    blocks += [introduction, FIGURES, CLIENTS, COMMANDS, COMMAND, COMMAND_EFFECT]
     for chapter, names in CHAPTERS.items():
         measured = {name: sections[name] for name in names if name in sections}
         blocks += [f"## {chapter}"] if measured else []
@@ -254,8 +259,7 @@ def _wrap(block: str) -> str:
     return block if block.startswith(("|", "```")) else fill(" ".join(block.split()), 120, break_on_hyphens=False)
 
 
-def _render(name: str, sections: dict[str, Section], folder: Path) -> Iterator[str]:
-    section = sections[name]
+def _render(name: str, section: Section, folder: Path) -> Iterator[str]:
     if section.availability:
         yield from _availability([run.availability for run in section.runs if run.availability])
     elif section.web:
@@ -276,9 +280,7 @@ def _render(name: str, sections: dict[str, Section], folder: Path) -> Iterator[s
     elif section.watch:
         yield from _watch(section.watch)
     elif section.volume:
-        yield from _volume(section.volume, sections["ten-million"].figures if "ten-million" in sections else {})
-    elif name == "ten-million" and "volume" in sections:
-        yield from (f"### {TABLES[name].title}", f"{TEN_MILLION} {TABLES[name].description}")
+        yield from _volume(section.volume)
     elif section.sentinel:
         yield from _sentinel(section.sentinel)
     elif section.redis and section.idle_connections:
@@ -313,7 +315,8 @@ def _availability(runs: list[FailureTable]) -> Iterator[str]:
 
 def _web(comparison: web_sessions.Comparison) -> Iterator[str]:
     yield from ("### Web applications", WEB.format(rate=comparison.rate, seconds=comparison.seconds))
-    yield from (format_table(header, rows) for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()))
+    yield from (format_table(header, rows) for header, *rows in comparison.tabulate())
+    yield WEB_WARNING
     yield WEB_METHOD.format_map(comparison.versions)
     yield WEB_REDIS.format(down_after_ms=web_sessions.DOWN_AFTER_MS, **comparison.versions)
     yield from (f"Error in {problem}." for problem in comparison.problems)
@@ -334,12 +337,19 @@ def _sites(result: SiteLatencies) -> Iterator[str]:
 
 def _comparison(comparison: Comparison) -> Iterator[str]:
     yield from ("### Comparison with etcd and Redis", PEERS, PEERS_ROWS)
-    for name in sorted(comparison.compared_systems(), key=BASELINE.__eq__):
+    shown: list[Row] = []
+    for name in comparison.compared_systems():
+        if name == BASELINE:
+            continue
         pairs = comparison.pairs_with(name)
+        shown += [row for pair in pairs for row in pair]
         other = f"{name.split()[0].rstrip(',')} {comparison.versions[name]}"
         header = ["Workload", "zdynamo", other, "Ratio", "p99, zdynamo", "p99, other", "CPU, zdynamo", "CPU, other"]
-        yield EARLIER_RELEASE if name == BASELINE else DURABILITY[pairs[0][0].system]
+        yield DURABILITY[pairs[0][0].system]
         yield format_table(header, (_pair(own, theirs) for own, theirs in pairs))
+    for row in comparison.results:  # A system that failed a whole round has no ratio, and so no row in a table.
+        if row.errors and row.system != BASELINE and row not in shown:
+            yield f"{parse_row(row.label).title}: {row.errors:,} requests failed ({row.system})."
     if comparison.peer_rounds:
         yield f"etcd, Redis and zdynamo in memory ran in only the first {comparison.peer_rounds} rounds."
 
@@ -387,20 +397,15 @@ def _watch(result: WatchResult) -> Iterator[str]:
     yield from (f"Error in {problem}." for problem in result.problems)
 
 
-def _volume(result: large.Result, ten_million: Figures) -> Iterator[str]:
+def _volume(result: large.Result) -> Iterator[str]:
     yield from ("### Large data sets", VOLUME.format(keys=result.keys, in_flight=large.IN_FLIGHT))
-    cells = {}
+    rows = []
     for row in result.results:
         if row.measurement.startswith("Uncached"):  # At this size, the node's own cache still serves these requests.
             continue
         etcd = None if row.measurement.startswith("Gets") else row.rounds.get("etcd", row.etcd)
-        cells[row.measurement] = [format_figure(row.rounds.get("zdynamo", row.zdynamo)), format_figure(etcd)]
-    header = ["Measurement", "zdynamo", f"etcd {result.etcd_version}"]
-    rows = [[name, *cells.get(name, ["-", "-"])] for name in dict.fromkeys([*ten_million, *cells])]
-    if ten_million:
-        header.append("zdynamo, [ten million keys](#ten-million-keys)")
-        rows = [[*row, format_figure(ten_million.get(row[0], {}).get("Result"))] for row in rows]
-    yield format_table(header, rows)
+        rows.append([row.measurement, format_figure(row.rounds.get("zdynamo", row.zdynamo)), format_figure(etcd)])
+    yield format_table(["Measurement", "zdynamo", f"etcd {result.etcd_version}"], rows)
     yield VOLUME_NOTE
 
 

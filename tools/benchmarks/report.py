@@ -7,10 +7,10 @@ has changed.
 
     tools/bench.py report                                 all sections, which takes over an hour
     tools/bench.py report --only peers --rounds 7
-    tools/bench.py report --only gets --baseline 0.6
+    tools/bench.py report --only gets --baseline 0.6      the page omits the figures of a baseline
     tools/bench.py report --only sentinel redis --seconds 2
     tools/bench.py report --only availability --rounds 1  as root; a round takes about four minutes
-    tools/bench.py report --only service-level overload   beside the latest release, unless --baseline is passed
+    tools/bench.py report --only service-level overload
     tools/bench.py report --only web                      as root; takes about 20 minutes
     tools/bench.py report --only web-outages --rounds 1   as root, with django-redis; about five minutes
     tools/bench.py report --render                        measure nothing
@@ -30,7 +30,6 @@ from typing import Annotated, TypeVar
 import msgspec
 import peers
 from harness.hosts import why_unavailable
-from harness.releases import COMMITS
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -177,7 +176,7 @@ def _read_json(path: Path, kind: type[T]) -> T:
 
 def measure_section(name: str, options: Options) -> Section:
     cores = len(os.sched_getaffinity(0))
-    machine = f"{cores} {'core' if cores == 1 else 'cores'} ({platform.machine()}), Python {peers.python_version()}"
+    machine = f"{cores} {'core' if cores == 1 else 'cores'} ({platform.machine()}), Python {platform.python_version()}"
     environment = f"zdynamo {zdynamo.__version__}, {machine}, {datetime.now(UTC):%B %Y}"
     if table := TABLES.get(name):
         rounds = (options.rounds or table.rounds) if table.rounds else 1
@@ -205,7 +204,7 @@ def _redis(options: Options) -> str:
 
 
 def _measure_open_loop(name: str, options: Options, environment: str) -> Section:
-    baseline = [options.baseline or list(COMMITS)[-1]]
+    baseline = [options.baseline] if options.baseline else []
     rounds = options.rounds or 1
     if name == "overload":
         loads = overload.Options(rounds=rounds, baseline=baseline, etcd=_etcd(options))

@@ -59,8 +59,9 @@ LABELS = COLUMNS.index("Plain")  # The number of columns that name a row.
 SECOND_TABLE = COLUMNS.index("Recovery")  # One table with all columns would be wider than the page.
 DESCRIPTION = """In `tools/bench.py web-outages`, two or all of three nodes fail for {seconds:g} s. A *plain* page needs
 no store, a *cache* page makes ten cache calls under `IGNORE_EXCEPTIONS`, and a *session* page needs the session, which
-is unavailable. Their columns show the median from {settling:g} s into the outage. The slowest plain page also covers
-its beginning. Times are in milliseconds."""
+is unavailable. On zdynamo, session pages therefore fail throughout the outage. The columns of these pages show the
+median from {settling:g} s into the outage. The slowest plain page also covers its beginning. Times are in
+milliseconds."""
 RECOVERY = """Recovery lasts from the first successful write of a new client until the end of the last page that fails,
 misses the cache or takes {slow:g} s. It is zero if that page ends earlier."""
 METHOD = """The sites on zdynamo share one cluster in an [outage test](../design/verification.md#lasting-outages). Each

@@ -57,13 +57,17 @@ class Comparison(CheckedResult):
     rate: int
     seconds: float
 
-    def tabulate(self) -> Iterator[list[str]]:
-        """Yield a header and one row per site."""
-        yield ["Site", "Runs", *web.COLUMNS]
+    def tabulate(self) -> list[list[list[str]]]:
+        """Return the tables of counts, latencies and faults. Each has a header and one row per site."""
+        counts = [["Site", "Runs", *web.COLUMNS[:COUNTS]]]
+        latencies = [["Latency", *web.COLUMNS[COUNTS:]]]
         for site, runs in self.runs.items():
-            yield [site, str(len(runs)), *_format_runs([run.total for run in runs])]
+            cells = _format_runs([run.total for run in runs])
+            counts.append([site, str(len(runs)), *cells[:COUNTS]])
+            latencies.append([site, *cells[COUNTS:]])
+        return [counts, latencies, list(self._tabulate_faults())]
 
-    def tabulate_faults(self) -> Iterator[list[str]]:
+    def _tabulate_faults(self) -> Iterator[list[str]]:
         """Yield a header and one row per site, with the slowest page and any failed pages of each fault."""
         faults = list(self.runs[OURS][0].by_fault)
         yield ["Slowest page, by fault", *faults]
@@ -153,5 +157,5 @@ def run_on_redis(options: web.Options, program: str) -> web.Result:
 
 
 def show(comparison: Comparison) -> None:
-    for header, *rows in (comparison.tabulate(), comparison.tabulate_faults()):
+    for header, *rows in comparison.tabulate():
         show_rows([cell.upper() for cell in header], rows)

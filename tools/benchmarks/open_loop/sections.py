@@ -9,6 +9,7 @@ from harness.output import draw_panels, format_figure, format_table
 
 from benchmarks.open_loop import overload, service_level
 from benchmarks.open_loop.clients import IN_FLIGHT, Interval
+from benchmarks.open_loop.targets import names_baseline
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -17,11 +18,11 @@ SERVICE_LEVEL = """The Dynamo paper's example of a service level is a p99.9 of 3
 `tools/bench.py service-level` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends {rate:,.0f}
 requests per second, half gets and half puts, regardless of the responses. Latencies are in milliseconds and count from
 the intended send time. A failed request counts as taking at least its deadline of 5 s."""
-SERVICE_LEVEL_METHOD = """Each version uses its own nodes and client, and a new copy of the data for each row. In a
+SERVICE_LEVEL_METHOD = """Each row uses a new copy of the data. In a
 compaction, all nodes rewrite their whole stores at the same time. A wave lasts from the expiry time until every node
 has removed its keys. A join lasts from the start of a fourth node until the former owners have removed the partitions
 that moved. The slowest few requests of a row decide its p99.9."""
-SERVICE_LEVEL_ETCD = """All systems have their default settings, so only etcd calls fsync for each put. Its leader is
+SERVICE_LEVEL_ETCD = """Both systems have their default settings, so only etcd calls fsync for each put. Its leader is
 the member that fails, and its client is that of [Node failures](#node-failures)."""
 SITUATIONS = {
     "healthy": "Healthy",
@@ -34,9 +35,10 @@ SITUATIONS = {
 }
 OVERLOAD = """`tools/bench.py overload` limits each node to {result.cores:g} cores with SIGSTOP and SIGCONT, so that the
 nodes are the bottleneck. The capacity is the goodput, or rate of successful calls, with {in_flight} gets and puts in
-flight. Then {result.clients} client processes offer a share of it, regardless of the responses. All versions of zdynamo
-receive the same rates, which follow the highest of their capacities. Longer queues form larger batches, so the goodput
-can exceed 100%. In a stall, all nodes stop for {result.stall_seconds:g} s at half of the capacity."""
+flight. Then {result.clients} client processes offer a share of it, regardless of the responses. zdynamo uses
+`AsyncClient`, and its 100% is the highest capacity that the run measured on any zdynamo cluster of that size. Longer
+queues form larger batches, so the goodput can exceed 100%. In a stall, all nodes stop for {result.stall_seconds:g} s at
+half of the capacity."""
 OVERLOAD_METHOD = """Latencies count from the intended send time, and a failed call counts as taking at least its
 deadline of 5 s. Attempts are the gets and puts at the clients' sockets per sent call, including hedges and
 confirmations. After a stall and after the highest load, the clients offer 50% for {result.recovery_seconds:g} s. The
@@ -50,7 +52,8 @@ used {other:.2f} cores. The hypervisor withheld at most {stolen:.2f} cores (stea
 
 
 def render_service_level(runs: Sequence[service_level.Result]) -> Iterator[str]:
-    rows = sorted((row for run in runs for row in run.results), key=lambda row: list(SITUATIONS).index(row.work))
+    rows = [row for run in runs for row in run.results if not names_baseline(row.system)]
+    rows.sort(key=lambda row: list(SITUATIONS).index(row.work))
     yield "### Service level"
     yield SERVICE_LEVEL.format(keys=runs[-1].keys, rate=median(row.ops_s for row in rows))
     lines = []
@@ -65,12 +68,13 @@ def render_service_level(runs: Sequence[service_level.Result]) -> Iterator[str]:
     if any(row.system.startswith("etcd") for row in rows):
         yield SERVICE_LEVEL_ETCD
     yield _describe_machine(rows)
-    yield from (f"Error in {problem}." for run in runs for problem in run.problems)
+    yield from (f"Error in {problem}." for run in runs for problem in run.problems if not names_baseline(problem))
 
 
 def render_overload(runs: Sequence[overload.Result], folder: Path, plot: str) -> Iterator[str]:
     """Yield the blocks of the section, and write its plot to the path `plot` within `folder`."""
-    rows = sorted((row for run in runs for row in run.rows), key=lambda row: (row.work == "stall", row.load))
+    rows = [row for run in runs for row in run.rows if not names_baseline(row.system)]
+    rows.sort(key=lambda row: (row.work == "stall", row.load))
     yield "### Slow nodes"
     yield OVERLOAD.format(result=runs[-1], in_flight=IN_FLIGHT)
     if steady := [row for row in rows if row.work == "steady"]:
@@ -79,7 +83,7 @@ def render_overload(runs: Sequence[overload.Result], folder: Path, plot: str) ->
     for nodes, same_size in _group(rows, lambda row: row.nodes).items():
         systems = _group(same_size, lambda row: row.system)
         rates = (f"{format_figure(median(_values(each, 'capacity_s')))} for {name}" for name, each in systems.items())
-        yield f"**{nodes} nodes.** In requests per second, 100% is {', '.join(rates)}."
+        yield f"**{nodes} nodes.** In requests per second, 100% is {' and '.join(rates)}."
         yield _tabulate_overload(same_size)
     yield OVERLOAD_METHOD.format(result=runs[-1])
     if any(row.system.startswith("etcd") for row in rows):

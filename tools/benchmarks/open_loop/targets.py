@@ -100,6 +100,11 @@ def find_interpreters(baselines: Sequence[str]) -> dict[str, str]:
     return {CURRENT: sys.executable} | {f"{CURRENT} {each}": _find_interpreter(each) for each in baselines}
 
 
+def names_baseline(text: str) -> bool:
+    """Return True if the text contains a name that `find_interpreters` gives to a baseline."""
+    return f"{CURRENT} " in text
+
+
 def _find_interpreter(baseline: str) -> str:
     if baseline in COMMITS or Path(baseline).is_dir():
         return find_python(baseline)

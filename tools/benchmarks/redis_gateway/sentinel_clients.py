@@ -33,7 +33,7 @@ from msgspec import Struct
 from benchmarks.failures.clusters import NAMES, zdynamo
 from benchmarks.redis_gateway.sentinels import REDIS_PORT, SENTINEL_PORT, running_sentinels
 from benchmarks.redis_gateway.servers import RedisServer, find_program, query, signal_all
-from benchmarks.redis_gateway.writers import LIBRARIES, example_of, library_version, writing
+from benchmarks.redis_gateway.writers import LIBRARIES, count_failed, example_of, library_version, writing
 from benchmarks.systems.system import version_of
 
 Fault = Literal["kill", "freeze", "isolate", "unreachable"]
@@ -60,6 +60,7 @@ class Figures(Struct):
     gaps_ms: dict[str, int]  # By library, the longest interval between acknowledged writes.
     acknowledged: int
     lost: int
+    failed: int | None = None  # None in a saved run that did not count them.
 
 
 class Row(Struct):
@@ -74,6 +75,10 @@ class Row(Struct):
         gaps = [figures.gaps_ms[library] / 1000 for figures in self.rounds]
         return format_figure(gaps)
 
+    def describe_failed(self) -> str:
+        counts = [figures.failed for figures in self.rounds if figures.failed is not None]
+        return f"{sum(counts):,}" if counts else "not counted"
+
 
 class Comparison(CheckedResult):
     """The results of a run."""
@@ -84,10 +89,12 @@ class Comparison(CheckedResult):
 
     def tabulate(self) -> list[list[str]]:
         """Return a header and one row per fault and system."""
-        table = [["Fault", "System", *(f"{library} {self.versions[library]}" for library in LIBRARIES), "Lost writes"]]
+        libraries = [f"{library} {self.versions[library]}" for library in LIBRARIES]
+        table = [["Fault", "System", *libraries, "Lost writes", "Failed writes"]]
         for row in self.results:
             lost, acknowledged = sum(each.lost for each in row.rounds), sum(each.acknowledged for each in row.rounds)
-            table.append([row.fault, row.system, *map(row.describe_gap, LIBRARIES), f"{lost:,} of {acknowledged:,}"])
+            gaps = map(row.describe_gap, LIBRARIES)
+            table.append([row.fault, row.system, *gaps, f"{lost:,} of {acknowledged:,}", row.describe_failed()])
         return table
 
 
@@ -149,7 +156,8 @@ def measure(servers: Servers, hosts: Hosts, fault: Fault, seconds: float) -> Fig
     host, port = servers.named_master(1) or victim
     with RedisConnection(port, host=host) as master:
         lost = sum(not master.call("EXISTS", key) for key in keys)
-    return Figures({library: _longest_gap_ms(each, failed_at_s) for library, each in writes.items()}, len(keys), lost)
+    gaps_ms = {library: _longest_gap_ms(each, failed_at_s) for library, each in writes.items()}
+    return Figures(gaps_ms, len(keys), lost, failed=sum(map(count_failed, writes.values())))
 
 
 def _longest_gap_ms(writes: dict[str, float], after_s: float) -> int:

@@ -5,7 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from importlib.metadata import version
 from pathlib import Path
@@ -62,6 +62,12 @@ def example_of(library: str, sentinels: Sequence[Address]) -> str:
     example = GUIDE.read_text().split(f"\n### {library}\n")[1].split("```")[1].partition("\n")[2]
     listed = [{"host": host, "port": port} for host, port in sentinels]
     return re.sub(r"gateways = .*", f"gateways = {json.dumps(listed)};", example)
+
+
+def count_failed(acknowledged: Collection[str]) -> int:
+    """Count one program's failed writes before its last acknowledged key. Its keys are numbered from zero."""
+    sent = 1 + max(int(key.rpartition(":")[2]) for key in acknowledged)
+    return sent - len(acknowledged)
 
 
 class Writer:

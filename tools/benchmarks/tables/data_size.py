@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from benchmarks import bookkeeping, reclaim
+from benchmarks.tables.failures import FAILED
 from benchmarks.tables.table import Figures, Sample, Table, repeated
 from benchmarks.volume import expiry, scrub, volume
 from zdynamo.devtools.local_cluster import ClusterFailed
@@ -22,15 +23,16 @@ def ten_million_keys(rounds: int, seconds: float) -> Figures:
 
 @repeated
 def expiry_backlog(seconds: float) -> Sample:
-    sample: Sample = {}
-    for consistency, title in EXPIRY_BUCKETS.items():
-        rows = expiry.run(expiry.Options(consistency, seconds)).rows
-        sample[title] = {
-            "Puts per second": rows[-1].puts_s,
-            "Backlog after a fifth of the run": rows[expiry.FIFTH].backlog,
-            "Backlog at the end": rows[-1].backlog,
-        }
-    return sample
+    return {title: tabulate_expiry(expiry.run(expiry.Options(kind, seconds))) for kind, title in EXPIRY_BUCKETS.items()}
+
+
+def tabulate_expiry(result: expiry.Result) -> dict[str, float]:
+    return {
+        "Puts per second": result.rows[-1].puts_s,
+        FAILED: result.failed_puts,
+        "Backlog after a fifth of the run": result.rows[expiry.FIFTH].backlog,
+        "Backlog at the end": result.rows[-1].backlog,
+    }
 
 
 def scrub_latency(rounds: int, seconds: float) -> Figures:
@@ -75,19 +77,20 @@ def large_counters(_seconds: float) -> Sample:
 TABLES = {
     "ten-million": Table(
         title="Ten million keys",
-        description="""The method is that of [Large data sets](#large-data-sets), with 10 million keys on each node and
-        `storage.memory_bytes` at 256 MiB. In the uncached rows, the page cache is emptied ten times per second, but a
-        node's own cache stays in use. Backups and the rebuilding of Merkle trees read the whole store, so expect them
-        to take ten times as long with 100 million keys. That size has not been measured.""",
+        description="""The method is that of [Large data sets](#large-data-sets), with the load generator, 10 million
+        keys on each node and `storage.memory_bytes` at 256 MiB. In the uncached rows, the page cache is emptied ten
+        times per second, but a node's own cache stays in use. Backups and the rebuilding of Merkle trees read the whole
+        store, so expect them to take ten times as long with 100 million keys. That size has not been measured.""",
         measure=ten_million_keys,
         seconds=4.0,
     ),
     "expiry": Table(
         title="Expiry",
-        description="""`tools/bench.py expiry` puts keys with a short TTL as fast as three nodes accept them. The
-        backlog is the number of keys on the fullest node, as a mean over a twentieth of the run. The rate counts the
-        successful puts of the last twentieth. A linearizable bucket accepts a higher rate in the first minute, before
-        its tombstones can be reaped, and its rate then fluctuates by a factor of two or more.""",
+        description="""`tools/bench.py expiry` puts keys with a short TTL as fast as three nodes accept them. One
+        `AsyncClient` keeps up to 1,024 puts in flight with `put_many`. The backlog is the number of keys on the fullest
+        node, as a mean over a twentieth of the run. The rate counts the successful puts of the last twentieth, whereas
+        failed puts are counted over the whole run. A linearizable bucket accepts a higher rate in the first minute,
+        before its tombstones can be reaped, and its rate then fluctuates by a factor of two or more.""",
         corner="Bucket",
         measure=expiry_backlog,
         rounds=1,
@@ -95,7 +98,7 @@ TABLES = {
     ),
     "scrub": Table(
         title="Scrubbing",
-        description="""`tools/bench.py scrub` times one client's gets and puts while three nodes
+        description="""`tools/bench.py scrub` times the gets and puts of one `Client` while three nodes
         [scrub](../operations/disk-damage.md#scrubs) one million keys each, and while they do not.""",
         sentence="The p99 with a scrub is {} times that without.",
         measure=scrub_latency,
@@ -112,8 +115,8 @@ TABLES = {
     ),
     "large-values": Table(
         title="Large values",
-        description="""`tools/bench.py large-values` uses three RocksDB nodes. Large values also delay small requests,
-        which share the nodes' threads and connections with them.""",
+        description="""`tools/bench.py large-values` uses `Client` and three RocksDB nodes. Large values also delay
+        small requests, which share the nodes' threads and connections with them.""",
         measure=large_values,
         rounds=1,
     ),

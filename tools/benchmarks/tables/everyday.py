@@ -117,6 +117,8 @@ TABLES = {
         title="Few requests in flight",
         description="""The workloads of the [comparison](#comparison-with-etcd-and-redis), by fsync time: zdynamo's
         operations per second with `durability = "always"`, and their ratio to etcd's. Mixed rows are half gets.
+        `AsyncClient` is compared with aetcd. The linearizable and gateway rows use minimal clients, and the others
+        compare the load generator with a minimal client.
 
         **The disks are emulated.** Data is in memory, and a seccomp filter delays each fsync of both systems. Where
         fsyncs are short, the shared cores limit both.""",

@@ -35,7 +35,8 @@ def detection_times(_seconds: float) -> Sample:
 TABLES = {
     "linearizable-faults": Table(
         title="Linearizable requests during a fault",
-        description="The load and the faults are those of [Node failures](#node-failures), in a linearizable bucket.",
+        description="""`AsyncClient` sends the load of [Node failures](#node-failures) to a linearizable bucket, during
+        the same faults.""",
         corner="Fault",
         measure=linearizable_faults,
         rounds=5,

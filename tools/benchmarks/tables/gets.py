@@ -110,14 +110,15 @@ def _without_baseline(figures: Figures) -> dict[str, Figures]:
 TABLES = {
     "gets": Table(
         title="Gets",
-        description="""The clusters of the [comparison](#comparison-with-etcd-and-redis) serve only gets, in
-        alternating rounds. *Direct* is the share of gets that needed no message between nodes. *Terms* counts the
-        attempts to claim a partition's term, over all rounds and the bursts of puts that prepare them.
+        description="""The clusters of the [comparison](#comparison-with-etcd-and-redis) serve only gets, in alternating
+        rounds. *Direct* is the share of gets that needed no message between nodes. *Terms* counts the attempts to claim
+        a partition's term, over all rounds and the bursts of puts that prepare them.
 
-        Only the *ordinary* rows are eventually consistent. *One at a time* uses `Client`, and *64 in flight*
-        `AsyncClient`. With a *hot key*, a second client writes one key continuously, and every tenth get reads it. The
-        2,000 *expired keys* are written again before each round. *After a restart*, one node has been killed and
-        restarted before each round. After each change of term, the first get of a key must rewrite it.""",
+        Only the *ordinary* rows are eventually consistent. They use the load generator, and the gateway rows a minimal
+        client, as does etcd in both. *One at a time* uses `Client`, and *64 in flight* `AsyncClient`, which are
+        compared with aetcd. With a *hot key*, a second client writes one key continuously, and every tenth get reads
+        it. The 2,000 *expired keys* are written again before each round. *After a restart*, one node has been killed
+        and restarted before each round. After each change of term, the first get of a key must rewrite it.""",
         arrange=_without_baseline,
         measure=compare,
         rounds=7,

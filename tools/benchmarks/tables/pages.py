@@ -44,7 +44,7 @@ TABLES = {
 
         zdynamo has three nodes, which call fsync before they acknowledge a write. Redis is one server without
         persistence. PostgreSQL is one server with fsync, which Django's database sessions and database cache use over a
-        persistent connection.""",
+        persistent connection. The sites reach zdynamo through `zdynamo.web`, and Redis through redis-py.""",
         arrange=_by_measurement,
         measure=compare,
         rounds=DEFAULTS.rounds,

@@ -87,7 +87,7 @@ TABLES = {
     ),
     "monitoring": Table(
         title="Monitoring",
-        description="""`tools/bench.py dashboard` saturates a node that also serves an open
+        description="""`tools/bench.py dashboard` uses the load generator to saturate a node that also serves an open
         [dashboard](../operations/monitoring.md#dashboard) and one scrape per second.""",
         corner="Request",
         measure=monitoring,

@@ -161,14 +161,14 @@ TABLES = {
     ),
     "counters": Table(
         title="Counters",
-        description="Operations per second, in memory, concurrency 64. Increments have no ID.",
+        description="Operations per second of the load generator, in memory, concurrency 64. Increments have no ID.",
         corner="Keys",
         measure=counters,
         seconds=peers.SECONDS,
     ),
     "engines": Table(
         title="Storage engines",
-        description="Operations per second. RocksDB has the default durability.",
+        description="Operations per second of the load generator. RocksDB has the default durability.",
         corner="Concurrency",
         measure=engines,
         seconds=peers.SECONDS,
@@ -176,14 +176,16 @@ TABLES = {
     ),
     "workloads": Table(
         title="YCSB",
-        description="50% (A), 95% (B) or 100% (C) gets, Zipfian keys, concurrency 64, RocksDB.",
+        description="""The load generator sends 50% (A), 95% (B) or 100% (C) gets of Zipfian keys to RocksDB nodes, at
+        concurrency 64.""",
         corner="Workload",
         measure=workloads,
         seconds=peers.SECONDS,
     ),
     "sizes": Table(
         title="Value size",
-        description="MB per second, in memory, concurrency 16. Values of 10 kB or more use 100 keys.",
+        description="""MB per second of the load generator, in memory, concurrency 16. Values of 10 kB or more use 100
+        keys.""",
         corner="Bytes",
         measure=sizes,
         seconds=peers.SECONDS,
@@ -197,9 +199,9 @@ TABLES = {
         rate at which the busiest node would fill one core, relative to three nodes. See [Size a
         cluster](../operations/sizing.md) for its use.
 
-        These tables are from a model, which runs the real node and client code in virtual time, with one core each.
-        Function calls and frames are counted, and estimated prices turn them into CPU time. The model omits gossip,
-        idle connections, fsyncs and the client's socket calls, so its capacity is optimistic.
+        These tables are from a model, which runs the real code of the nodes and of the Python clients in virtual time,
+        with one core each. Function calls and frames are counted, and estimated prices turn them into CPU time. The
+        model omits gossip, idle connections, fsyncs and the client's socket calls, so its capacity is optimistic.
 
         Pipelined gets cost more CPU time in a larger cluster. With three nodes, a client sends them all to one owner in
         one frame. With more, they span several sets of owners and need more frames. A capacity below 1 reflects this
@@ -211,8 +213,9 @@ TABLES = {
     "capacity": Table(
         title="Cluster size with real nodes",
         description="""`tools/bench.py capacity --only real` measures the same workloads and implied capacity as
-        [Cluster size](#cluster-size). The nodes use RocksDB and share one core, and their idle cost is subtracted.
-        The sizes are measured one after another, so a change in the machine's speed distorts the capacity.""",
+        [Cluster size](#cluster-size), with the load generator. The nodes use RocksDB and share one core, and their idle
+        cost is subtracted. The sizes are measured one after another, so a change in the machine's speed distorts the
+        capacity.""",
         arrange=partial(_split_cells, ("CPU µs per request", *CAPACITY_TITLES)),
         measure=real_capacity,
         seconds=capacity.Options().seconds,
