@@ -144,11 +144,6 @@ def one_line(text: object) -> str:
     return escape_controls(" ".join(str(text).split()))
 
 
-def counted(count: int, noun: str) -> str:
-    """Format a count with its noun, such as `1 key` or `2 keys`."""
-    return f"{count} {noun}{'s' * (count != 1)}"
-
-
 def note(text: str) -> None:
     """Print one line to standard error. Ignore write errors, so that they do not abort the command."""
     with suppress(OSError):

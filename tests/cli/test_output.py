@@ -9,7 +9,7 @@ from support.cli import zdynamo
 from support.terminals import terminal_output
 
 from zdynamo.admin.json_values import decode_context, encode_context, json_value
-from zdynamo.console import ProgressMeter, counted, format_table, one_line, show_table
+from zdynamo.console import ProgressMeter, format_table, one_line, show_table
 
 
 @pytest.mark.parametrize(
@@ -89,10 +89,6 @@ def test_control_characters_do_not_reach_a_terminal(call):
 
 def test_help_groups_the_commands():
     assert re.search(rb"\nSecurity:\n  keygen .*\n  token ", zdynamo("--help").stdout)
-
-
-def test_a_count_of_one_uses_the_singular() -> None:
-    assert [counted(count, "error") for count in (0, 1, 2)] == ["0 errors", "1 error", "2 errors"]
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,17 @@ def texts() -> list[str]:
 def text_of(node: ast.expr) -> str:
     if isinstance(node, ast.Constant):
         return node.value if isinstance(node.value, str) else ""
-    return "".join(text_of(part) if isinstance(part, ast.Constant) else "..." for part in node.values)  # type: ignore[attr-defined]
+    return "".join(text_of(part) if isinstance(part, ast.Constant) else placeholder(part) for part in node.values)
+
+
+def placeholder(part: ast.FormattedValue) -> str:
+    """Return `...`, followed by the plural if the value is a count."""
+    match part.value:
+        case ast.Call(ast.Name("counted"), [_, ast.Constant(singular)]):
+            return f"... {singular}s"
+        case ast.Call(ast.Name("counted"), [_, _, ast.Constant(plural)]):
+            return f"... {plural}"
+    return "..."
 
 
 @pytest.fixture(scope="module")

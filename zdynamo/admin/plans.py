@@ -15,6 +15,7 @@ from zdynamo.core.ring.layout import at_rest, needs_spreading, plan_change, with
 from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.errors import Refused
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import Layout, LayoutMember, NodeId, Owners
 from zdynamo.protocol.levels import EVEN_SPREAD_LEVEL, NEWEST
@@ -157,9 +158,10 @@ def _voting_warnings(snapshot: ClusterSnapshot, planned: Layout, removed: Collec
     added = {member.id for member in planned.members} - {member.record.id for member in topology.members}
     missing = snapshot._replace(topology=topology).missing_majorities(removed=removed, added=added)
     if missing.incomplete:
-        yield f"{len(missing.incomplete)} partitions would have no voting majority until zdynamo bucket recover"
+        partitions = counted(len(missing.incomplete), "partition")
+        yield f"{partitions} would have no voting majority until zdynamo bucket recover"
     if missing.down:
-        yield f"{len(missing.down)} partitions would have no voting majority: start the nodes that are down"
+        yield f"{counted(len(missing.down), 'partition')} would have no voting majority: start the nodes that are down"
     if min(map(len, owners_before_and_after(planned)[1])) < FAULT_TOLERANT_OWNERS <= topology.constants.n:
         yield "with fewer than three owners, linearizable buckets are unavailable while any owner is down"
 

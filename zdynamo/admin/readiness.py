@@ -15,6 +15,7 @@ A node that recovers from a power cut is ready once it reaches the other owners,
 
 from zdynamo.admin.ownership import partitions_below_quorum
 from zdynamo.core.ring.machines import Machines
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -29,9 +30,14 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
         problems.append(f"the cluster is forming: {members} of {minimum} members have joined")
     counters = description.counters
     if recovering := counters.get("partitions.recovering", 0) - counters.get("partitions.recovering_readable", 0):
-        problems.append(f"{recovering} partitions are recovering: their records are being copied from other nodes")
+        problems.append(
+            f"{counted(recovering, 'partition is recovering: its', 'partitions are recovering: their')} "
+            "records are being copied from other nodes"
+        )
     if catching_up := counters.get("linearizable.catching_up", 0):
-        problems.append(f"{catching_up} partitions are catching up: this node cannot vote in them yet")
+        problems.append(
+            f"{counted(catching_up, 'partition is', 'partitions are')} catching up: this node cannot vote in them yet"
+        )
     quorums = description.statistics.r, description.statistics.w
     in_layout = topology.layout.member_ids
     replicas = min(topology.constants.n, len(in_layout))

@@ -8,6 +8,7 @@ from msgspec import Struct, to_builtins
 
 from zdynamo.admin.ownership import leaving_members, needs_rebalance, owners_before_and_after, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot, by_name
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -155,9 +156,11 @@ def summarize_rebalance(rebalance: Rebalance, *, with_counts: bool = True) -> st
     if rebalance.stage == "due":
         parts.append("rebalancing is about to start")
     elif rebalance.stage == "clearing":
-        parts.append(f"{rebalance.left_over} partitions and {rebalance.hints} hints left to hand off")
+        parts.append(
+            f"{counted(rebalance.left_over, 'partition')} and {counted(rebalance.hints, 'hint')} left to hand off"
+        )
     elif with_counts:
-        parts.append(f"{rebalance.moved} of {rebalance.copies} partition replicas transferred")
+        parts.append(f"{rebalance.moved} of {counted(rebalance.copies, 'partition replica')} transferred")
     if rebalance.deferred:
         parts.append(f"partitions in later stages: {rebalance.deferred}")
     if rebalance.takers:

@@ -11,6 +11,7 @@ from zdynamo.core.admin.member_changes import refusal_reason
 from zdynamo.core.membership.restored import has_all_data
 from zdynamo.core.ring.machines import hosts_of
 from zdynamo.errors import Refused
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import ChangeMember, Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -42,11 +43,12 @@ def find_violations(action: Action, nodes: Set[NodeId], snapshot: ClusterSnapsho
     (r, for_reads), (w, for_writes) = _quorums(snapshot)
     found = [
         (
-            f"writes{for_writes} need {w} owners that are up",
+            f"writes{for_writes} need {counted(w, 'owner that is', 'owners that are')} up",
             {*partitions_below_quorum(readers, up, w), *partitions_below_quorum(others, up, w)},
         ),
         (
-            f"reads{for_reads} need {r} owners that are up and have all their data",
+            f"reads{for_reads} need "
+            f"{counted(r, 'owner that is up and has all its', 'owners that are up and have all their')} data",
             {*partitions_below_quorum(readers, up_to_date, r)},
         ),
         (NO_VOTING_MAJORITY, without_majority),

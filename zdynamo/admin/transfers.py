@@ -43,13 +43,18 @@ def _awaits_operator(node: NodeDescription, partitions: int) -> bool:
 def details_of(node: NodeDescription, kind: str) -> list[str]:
     """Return what the node's notice adds to a kind of transfer, such as its cause and the owners that it waits for."""
     matches = filter(None, map(NOTICES[kind].fullmatch, node.notices))
-    return [detail for match in matches for detail in match.groups() if detail]
+    return [_correct_plural(detail) for match in matches for detail in match.groups() if detail]
 
 
 def other_notices(node: NodeDescription) -> list[str]:
     """Return the notices that do not describe one of the node's transfers."""
     patterns = [NOTICES[each.kind] for each in transfers_of(node)]
-    return [notice for notice in node.notices if not any(each.fullmatch(notice) for each in patterns)]
+    return [_correct_plural(notice) for notice in node.notices if not any(each.fullmatch(notice) for each in patterns)]
+
+
+def _correct_plural(text: str) -> str:
+    """Correct "1 partitions" for display. Nodes keep the wording of `NOTICES`, because earlier releases parse it."""
+    return text.replace(" 1 partitions", " 1 partition")
 
 
 def throttle_of(node: NodeDescription) -> int | None:

@@ -10,6 +10,7 @@ from msgspec import Struct
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.core.ring.machines import hosts_of
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import Topology
 
 OVERLOAD_FACTOR = 1.75  # A node that owns more than this multiple of its weighted share is reported.
@@ -115,7 +116,7 @@ def _overload_warning(topology: Topology) -> str:
     share = ceil(owned.total() * fullest.weight / sum(owner.weight for owner in owners))
     if owned[fullest.id] <= OVERLOAD_FACTOR * share or len(owners) <= topology.constants.n:
         return ""
-    return f"{fullest.name} owns {owned[fullest.id]} partitions instead of {share}: add nodes to its zone"
+    return f"{fullest.name} owns {counted(owned[fullest.id], 'partition')} instead of {share}: add nodes to its zone"
 
 
 def dominant_zone_warning(owner_zones: Iterable[str]) -> str:
@@ -137,7 +138,7 @@ def dominant_zone_warning(owner_zones: Iterable[str]) -> str:
     subject = f"zone {zone} has {share}, so its loss"
     if count == second_count:
         subject = f"zones {zone} and {second} each have {share}, so the loss of either"
-    nodes = f"{missing} node{'s' * (missing > 1)}"
+    nodes = counted(missing, "node")
     if len(owners) > 2:
         return f"{subject} would block membership changes: add {nodes} in the other zones"
     return f"{subject} would block membership changes and linearizable buckets: add {nodes} in a third zone"

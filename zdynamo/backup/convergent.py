@@ -15,6 +15,7 @@ from zdynamo.core.records.convergent import ENTRY, name_hash
 from zdynamo.core.records.lifetimes import end_of
 from zdynamo.core.records.markers import REQUEST_BYTES
 from zdynamo.errors import Refused
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import Delete, Explained, Found, Modify, Touch
 from zdynamo.protocol.cluster import DataType
 
@@ -121,7 +122,10 @@ def _counter_updates(
 
 def _by_ttl(names: list[Any], ttls_ms: Sequence[int]) -> dict[int, list[Any]]:
     if len(ttls_ms) not in (1, len(names)):
-        raise Refused(f"element_expires_ms has {len(ttls_ms)} times for {len(names)} elements: correct or remove it")
+        raise Refused(
+            f"element_expires_ms has {counted(len(ttls_ms), 'time')} for {counted(len(names), 'element')}: "
+            "correct or remove it"
+        )
     groups: dict[int, list[Any]] = {}
     extended = _extended(sorted({ttl_ms for ttl_ms in ttls_ms if ttl_ms > 0}, reverse=True))
     for name, ttl_ms in zip(names, cycle(ttls_ms)):

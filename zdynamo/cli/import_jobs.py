@@ -12,8 +12,9 @@ from msgspec import Struct
 
 from zdynamo.admin.json_values import json_value
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.console import counted, discard_output, note, progress_bar, show_json, show_line
+from zdynamo.console import discard_output, note, progress_bar, show_json, show_line
 from zdynamo.errors import NotAllowed, Refused, ZdynamoError
+from zdynamo.plurals import counted
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.migration.check import check_keys, find_omissions, find_warnings, unsupported_commands
 from zdynamo.redis.migration.copier import Copier

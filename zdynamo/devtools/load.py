@@ -20,9 +20,10 @@ from zdynamo.client import Client
 from zdynamo.client.engine.direct_reads import WITNESS_WAIT_MS, DirectRead, begin_direct_read, paired_id
 from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, Link, Routes
-from zdynamo.console import counted, note
+from zdynamo.console import note
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import (
     Absent,
     ClientAnswer,

@@ -8,6 +8,7 @@ from zdynamo import errors
 from zdynamo.playground.frames import Copy, Flight, Frame, format_value
 from zdynamo.playground.player import SLOW_MS, Request
 from zdynamo.playground.runs import Action, Setup
+from zdynamo.plurals import counted
 
 Tone = Literal["action", "detail", "result", "failure"]
 
@@ -88,8 +89,8 @@ def marked(name: str) -> str:
 
 
 def describe_start(setup: Setup) -> Sentence:
-    nodes = "1 node is" if setup.nodes == 1 else f"{setup.nodes} nodes are"
-    replicas = f"N={setup.n} replica{'s' * (setup.n > 1)}"
+    nodes = counted(setup.nodes, "node is", "nodes are")
+    replicas = f"N={counted(setup.n, 'replica')}"
     return Sentence(f"{nodes} ready: each key has {replicas}, a get waits for R={setup.r} and a put for W={setup.w}.")
 
 

@@ -29,6 +29,7 @@ from zdynamo.core.replica.damage import Damage
 from zdynamo.core.replica.startup_check import power_cut_report, split_place
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.errors import StoreDamaged, StoreFailed, ZdynamoError
+from zdynamo.plurals import counted
 from zdynamo.storage import watermark
 from zdynamo.storage.completeness import check_complete, end_logs_at_tear, open_with_logs, unlisted_tables
 from zdynamo.storage.damage import HISTORY, MARKER, DamagedDirectories
@@ -197,7 +198,7 @@ class Salvage:
             place = earlier.place or place
             is_confined &= earlier.is_confined
         target[LOST_WRITES_KEY] = msgpack.encode(Damage(tuple(self._gaps), place, is_confined))
-        yield f"copied all but {len(self._gaps)} key ranges"
+        yield f"copied all but {counted(len(self._gaps), 'key range')}"
 
     def _is_loss_minor(self, links: Path) -> bool:
         """Return True if most keys were copied, and a second reading finds a wrong checksum in every gap."""

@@ -12,6 +12,7 @@ import zmq
 from zdynamo.client import AsyncClient, Client
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
+from zdynamo.plurals import counted
 from zdynamo.server.log import LEVELS, Log
 from zdynamo.server.server import Server
 from zdynamo.server.threads.router import NodeFailed
@@ -291,7 +292,9 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         left = [socket for socket in self.context._sockets if not socket.closed]
         if left:
             remedy = "close every client that was created with context=cluster.context"
-            raise AssertionError(f"{len(left)} sockets are still open after the cluster closed: {remedy}")
+            raise AssertionError(
+                f"{counted(len(left), 'socket is', 'sockets are')} still open after the cluster closed: {remedy}"
+            )
         self.context.term()
 
     def __exit__(self, *_: object) -> None:

@@ -8,6 +8,7 @@ from typing import Any, Literal
 import zmq
 
 from zdynamo.errors import Refused, Unreachable
+from zdynamo.plurals import counted
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import (
     ChangeMember,
@@ -79,7 +80,7 @@ def missing(
         elif isinstance(answer, NodeDescription):
             yield from (f"{name}: {notice}" for notice in answer.notices if RECOVERY_NOTICE in notice)
             if answer.not_voting:
-                yield f"{name} cannot vote in {len(answer.not_voting)} partitions yet"
+                yield f"{name} cannot vote in {counted(len(answer.not_voting), 'partition')} yet"
         else:
             yield f"{name}: {getattr(answer, 'reason', answer)}"
             return

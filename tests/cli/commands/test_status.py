@@ -38,7 +38,7 @@ def test_the_status_of_one_node_has_its_details_and_only_its_notices(scripted):
         "durability | never", "uptime | 10 s", "keys (estimate) | 7", "on disk | 4.0 KiB", "free | 0 B",
         "throttle | 1.0 MiB/s", "put: done | 3", "put: quorum_not_met | 1", "put: ms p50/p99 | 0.7/1.0",
         "round trip to first | 4 ms", "hints for first | 1,200 records, 2.0 KiB, pending for 0 s",
-        "hints for gone | 1 records, 17 B", "throttle.bytes_per_s | 1048576", "b: slow",
+        "hints for gone | 1 record, 17 B", "throttle.bytes_per_s | 1048576", "b: slow",
     ]  # fmt: skip
 
 

@@ -209,7 +209,7 @@ def test_no_round_begins_if_an_owner_confirms_no_record() -> None:
 
     assert sent(last, BeginRound) == []
     assert has_copy_and_entry(node) == (True, True)
-    assert blocking_reason(node) == "1 records are being repaired"
+    assert blocking_reason(node) == "1 record is being repaired"
 
 
 def test_no_pass_starts_while_an_owner_is_down() -> None:

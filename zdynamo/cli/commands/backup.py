@@ -18,7 +18,6 @@ from zdynamo.cli.options import (
 )
 from zdynamo.console import (
     WrongUsage,
-    counted,
     note,
     progress_bar,
     refuse_on_windows,
@@ -27,6 +26,7 @@ from zdynamo.console import (
     show_line,
 )
 from zdynamo.errors import BackupError
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import MIN_TOKEN_MAX
 from zdynamo.system.platforms import run_on_selector_loop
 

@@ -14,7 +14,8 @@ from msgspec import to_builtins
 from typer import Option
 
 from zdynamo.cli.options import DEFAULT_TIMEOUT_MS, JsonOption, check_addresses, duration_parser, size_parser
-from zdynamo.console import FAILED, counted, note, progress_bar, refuse_on_windows, show_json, show_table
+from zdynamo.console import FAILED, note, progress_bar, refuse_on_windows, show_json, show_table
+from zdynamo.plurals import counted
 
 if TYPE_CHECKING:
     from zdynamo.devtools.load import Measurement

@@ -20,6 +20,7 @@ from zdynamo.cli.outcomes import exit_if_unknown
 from zdynamo.cli.rebalancing import note_on_interrupt
 from zdynamo.console import WrongUsage, note, one_line, progress_bar, show_json, show_line
 from zdynamo.errors import RequestError
+from zdynamo.plurals import inflect
 
 if TYPE_CHECKING:
     from zdynamo.client import Client, DropStatus
@@ -100,7 +101,9 @@ def _progress() -> Iterator[Callable[["DropStatus"], None]]:
     with exit_if_unknown(RESUME), progress_bar("dropping", unit="partitions") as update:
 
         def show(status: "DropStatus") -> None:
-            details = "; ".join(filter(None, (f"{status.records:,} records removed", status.obstacle)))
+            details = "; ".join(
+                filter(None, (f"{status.records:,} {inflect(status.records, 'record')} removed", status.obstacle))
+            )
             description = one_line(f"dropping ({details})")
             update(description=description, total=status.partitions, completed=status.partitions_done)
 

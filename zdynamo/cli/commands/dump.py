@@ -22,9 +22,10 @@ from zdynamo.cli.options import (
     check_addresses,
     default_bucket,
 )
-from zdynamo.console import counted, note, progress_bar
+from zdynamo.console import note, progress_bar
 from zdynamo.errors import NotAllowed, RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
+from zdynamo.plurals import counted
 from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:

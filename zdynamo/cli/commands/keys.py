@@ -20,8 +20,9 @@ from zdynamo.cli.options import (
     bucket_option,
     connect,
 )
-from zdynamo.console import NOT_FOUND, counted, note
+from zdynamo.console import NOT_FOUND, note
 from zdynamo.keyspace import DEFAULT_BUCKET, hash_of
+from zdynamo.plurals import counted
 
 if TYPE_CHECKING:
     from zdynamo.client import Client

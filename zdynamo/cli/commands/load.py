@@ -27,8 +27,9 @@ from zdynamo.cli.options import (
     size_parser,
     standard_input,
 )
-from zdynamo.console import FAILED, counted, note, progress_bar, show_json
+from zdynamo.console import FAILED, note, progress_bar, show_json
 from zdynamo.parsing.text import read_lines
+from zdynamo.plurals import counted
 from zdynamo.system.platforms import run_on_selector_loop
 
 if TYPE_CHECKING:

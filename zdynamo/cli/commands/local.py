@@ -16,6 +16,7 @@ from typer import Option
 from zdynamo.cli.options import JsonOption, path_parser
 from zdynamo.console import as_usage, note, show_json, show_line
 from zdynamo.errors import ConfigError
+from zdynamo.plurals import counted
 from zdynamo.system.processes import program, signal_name
 
 if TYPE_CHECKING:
@@ -146,7 +147,7 @@ def _start(cluster: "LocalCluster", folder: Path, settings: "Config", *, as_json
     """Start the nodes, and report the addresses once every sidecar has responded or failed."""
     cluster.start()
     count = len(cluster.children)
-    starting = "1 node is starting; its log" if count == 1 else f"{count} nodes are starting; their logs"
+    starting = counted(count, "node is starting; its log", "nodes are starting; their logs")
     note(f"{starting}: {folder}/*.log")
     if cluster.wait_for_nodes(SLOW_START_SECONDS):
         note(f"the cluster is not ready yet: {_explain_delay(settings)} (logs: {folder}/*.log)")

@@ -21,7 +21,6 @@ from zdynamo.console import (
     NOT_FOUND,
     OUTCOME_UNKNOWN,
     WrongUsage,
-    counted,
     note,
     one_line,
     progress_bar,
@@ -29,6 +28,7 @@ from zdynamo.console import (
 )
 from zdynamo.errors import RequestError, ZdynamoError
 from zdynamo.parsing.text import read_lines
+from zdynamo.plurals import counted
 
 if TYPE_CHECKING:
     from zdynamo.client import Client

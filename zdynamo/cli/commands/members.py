@@ -34,6 +34,7 @@ from zdynamo.cli.options import (
 from zdynamo.cli.rebalancing import STATUS_TIMEOUT_MS, note_on_interrupt, watch_rebalance
 from zdynamo.console import note, one_line, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
 
@@ -81,7 +82,7 @@ def join(
         ids = {member.record.id for member in members}
         with note_on_interrupt(f"the join of {member_names(members)} continues in the background: see zdynamo status"):
             topology = watch_rebalance(client, lambda latest: _have_joined(ids, latest), "joining", timeout_ms)
-    _show("owns {owns} partitions", members, topology, as_json=as_json)
+    _show("owns {partitions}", members, topology, as_json=as_json)
 
 
 def leave(
@@ -290,5 +291,5 @@ def _show(done: str, members: Sequence[MemberView], topology: Topology, *, as_js
     if as_json:
         show_json(documents)
         return
-    for document in documents:
-        show_line(f"{document['name']} {done.format(**document)}")
+    for member in members:
+        show_line(f"{member.record.name} {done.format(partitions=counted(owned[member.record.id], 'partition'))}")

@@ -19,8 +19,9 @@ from zdynamo.cli.options import (
     require_confirmation,
 )
 from zdynamo.cli.rebalancing import PROGRESS_POLL_SECONDS, note_on_interrupt, watch_rebalance
-from zdynamo.console import counted, show_json, show_line
+from zdynamo.console import show_json, show_line
 from zdynamo.errors import Refused, Unreachable
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import ConversionStarted, ConvertPlacement, Topology
 from zdynamo.protocol.cluster import Layout
 from zdynamo.protocol.levels import PLACEMENT_LEVEL, level_required

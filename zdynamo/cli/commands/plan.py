@@ -21,8 +21,9 @@ from zdynamo.cli.options import (
     find_members,
     node_arguments,
 )
-from zdynamo.console import counted, note, short_bytes, short_count, show_json, show_table
+from zdynamo.console import note, short_bytes, short_count, show_json, show_table
 from zdynamo.errors import Refused
+from zdynamo.plurals import counted, inflect
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import LayoutMember
 
@@ -172,4 +173,4 @@ def show(plan: "Plan") -> None:
 
 
 def _format_size(keys: int, size: int) -> str:
-    return f"{short_count(keys)} key{'s' * (keys != 1)}" + (f", {short_bytes(size)}" if size else "")
+    return f"{short_count(keys)} {inflect(keys, 'key')}" + (f", {short_bytes(size)}" if size else "")

@@ -9,8 +9,9 @@ from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.cli.commands.backup import MinTokenOption
 from zdynamo.cli.number_ranges import format_ranges
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
-from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_line
+from zdynamo.console import FAILED, note, progress_bar, show_json, show_line
 from zdynamo.errors import Refused
+from zdynamo.plurals import counted
 from zdynamo.protocol import client as messages
 from zdynamo.protocol.cluster import MemberRecord
 

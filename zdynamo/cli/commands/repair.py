@@ -21,8 +21,9 @@ from zdynamo.cli.options import (
     connect,
     find_member,
 )
-from zdynamo.console import FAILED, PROGRESS_NOTE_SECONDS, counted, note, one_line, progress_bar, show_json, show_table
+from zdynamo.console import FAILED, PROGRESS_NOTE_SECONDS, note, one_line, progress_bar, show_json, show_table
 from zdynamo.errors import Refused, ZdynamoError
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import ClientRequest, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.levels import REBUILD_LEVEL, level_required

@@ -22,7 +22,8 @@ from zdynamo.cli.options import (
     node_arguments,
     require_nodes,
 )
-from zdynamo.console import FAILED, counted, note, show_json, show_line
+from zdynamo.console import FAILED, note, show_json, show_line
+from zdynamo.plurals import counted
 from zdynamo.protocol.cluster import MemberView, NodeId
 
 LISTED_MAX = 5  # Maximum partitions listed in a message.
@@ -77,7 +78,7 @@ def safe(
 def summarize_survivors(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> str:
     """Describe the replicas that remain without the nodes."""
     replicas = min(surviving_replicas(nodes, snapshot))
-    summary = f"every partition keeps at least {replicas} of {snapshot.topology.constants.n} replicas"
+    summary = f"every partition keeps at least {replicas} of {counted(snapshot.topology.constants.n, 'replica')}"
     if colocated_partitions(snapshot.topology) and (count := partitions_left_on_one_machine(nodes, snapshot)):
         return f"{summary}, but those of {counted(count, 'partition')} are on one machine (see zdynamo status)"
     return summary
@@ -97,7 +98,7 @@ def summarize_violations(members: Sequence[MemberView], violations: list[SafetyV
     """Describe the partitions that need the members, and the reasons, in one line."""
     partitions = sorted({partition for violation in violations for partition in violation.partitions})
     named, more = ", ".join(map(str, partitions[:LISTED_MAX])), len(partitions) - LISTED_MAX
-    others = f" and {more} others" if more > 0 else ""
+    others = f" and {counted(more, 'other')}" if more > 0 else ""
     reasons = "; ".join(violation.reason for violation in violations)
     affected = f"{counted(len(partitions), 'partition')} ({named}{others})"
     return f"{with_verb(members, 'is', 'are')} needed by {affected}: {reasons}"

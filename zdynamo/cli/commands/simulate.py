@@ -15,8 +15,9 @@ from typer import Option
 
 from zdynamo.admin.json_values import json_value
 from zdynamo.cli.options import JsonOption, duration_parser, parse_option
-from zdynamo.console import FAILED, counted, note, progress_bar, show_json, show_table
+from zdynamo.console import FAILED, note, progress_bar, show_json, show_table
 from zdynamo.parsing.values import parse_choice
+from zdynamo.plurals import counted
 
 if TYPE_CHECKING:
     from zdynamo.simulation.run_base import RunKind, RunPlan, RunResult

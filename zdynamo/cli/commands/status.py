@@ -35,6 +35,7 @@ from zdynamo.console import (
     show_line,
     show_table,
 )
+from zdynamo.plurals import counted, inflect
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import StoreSizes
@@ -203,7 +204,7 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     if "scrub.age_s" in node.counters:
         remaining = node.counters["scrub.remaining"]
         state = "blocked by damage" if node.counters.get("scrub.blocked") else "running"
-        progress = f" ({state}, {remaining} partitions left)" if remaining else ""
+        progress = f" ({state}, {counted(remaining, 'partition')} left)" if remaining else ""
         yield "scrub age", short_duration(1000 * node.counters["scrub.age_s"]) + progress
     if rate := throttle_of(node):
         yield "throttle", f"{short_bytes(rate)}/s"
@@ -217,7 +218,7 @@ def _details(member: MemberView, snapshot: ClusterSnapshot) -> Iterator[tuple[st
     for each in node.round_trips:
         yield f"round trip to {names.get(each.peer, each.peer)}", f"{each.ms} ms"
     for hints in node.hints:
-        size = f"{hints.count:,} records, {short_bytes(hints.bytes)}"
+        size = f"{hints.count:,} {inflect(hints.count, 'record')}, {short_bytes(hints.bytes)}"
         since = f", pending for {short_duration(hints.held_ms)}" if hints.held_ms >= 0 else ""
         yield f"hints for {names.get(hints.target, hints.target)}", size + since
     yield from sorted(without_former_counters(node.counters).items())

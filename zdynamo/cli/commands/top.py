@@ -23,8 +23,9 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.transfers import transfer_lines
 from zdynamo.compat.documents import with_former_top_fields
-from zdynamo.console import as_usage, counted, format_table, note, one_line, short_count, short_latency, show_json
+from zdynamo.console import as_usage, format_table, note, one_line, short_count, short_latency, show_json
 from zdynamo.errors import Refused, RequestError
+from zdynamo.plurals import counted
 from zdynamo.system.processes import received_termination, signals
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ from zdynamo.admin.documents import member_document
 from zdynamo.admin.ownership import final_owners, partitions_owned
 from zdynamo.admin.snapshot import by_name
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
-from zdynamo.console import counted, show_json, show_table
+from zdynamo.console import show_json, show_table
+from zdynamo.plurals import counted
 
 
 def members(
@@ -85,7 +86,7 @@ def ring(
         show_json({"layout": layout, "partitions": partitions, "n": n, "members": shares, "owners": topology.owners})
         return
     copies = max((len(owners) for owners in topology.owners), default=0)
-    print(f"layout {layout}: {counted(partitions, 'partition')}, {copies} of {n} replicas each")
+    print(f"layout {layout}: {counted(partitions, 'partition')}, {copies} of {counted(n, 'replica')} each")
     changing = ("will_own",) if topology.layout.step != "rest" or any(topology.layout.deferred) else ()
     priority = ("priority",) if any(each["priority"] for each in shares) else ()
     columns = ("name", "address", "zone", "weight", *priority, "owns", *changing, "first_of", "share")

@@ -29,9 +29,10 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.watch_consumers import Command, Consumer, Reader
 from zdynamo.cli.watch_state import Revision, StateFile
-from zdynamo.console import CONTROL_CHARACTERS, NOT_FOUND, counted, discard_output, note
+from zdynamo.console import CONTROL_CHARACTERS, NOT_FOUND, discard_output, note
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.values import parse_duration_ms
+from zdynamo.plurals import counted
 from zdynamo.protocol.client import Found, digest_of_result
 from zdynamo.system.stdout import is_output_closed
 

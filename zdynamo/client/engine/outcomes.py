@@ -5,6 +5,7 @@ from typing import Any, NoReturn, TypeVar
 from msgspec import Struct
 
 from zdynamo import errors
+from zdynamo.plurals import counted
 from zdynamo.protocol import client as messages
 from zdynamo.protocol.linearizable import version_in
 
@@ -150,7 +151,7 @@ def _deadline_error(passed: DeadlinePassed) -> errors.DeadlineExceeded:
             may_be_applied=False,
         )
     detail = f"; the last response was: {passed.last}" if passed.last else ""
-    tries = f"{passed.attempts} attempt{'s' * (passed.attempts != 1)}"
+    tries = counted(passed.attempts, "attempt")
     return errors.DeadlineExceeded(
         f"the request timed out after {passed.deadline_ms} ms and {tries}{detail}", may_be_applied=not passed.is_read
     )

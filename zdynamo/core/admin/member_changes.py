@@ -10,6 +10,7 @@ from zdynamo.core.component import Component, Handlers
 from zdynamo.core.events import Effect, Reply, ToRouter
 from zdynamo.core.ring.layout import owners_min
 from zdynamo.core.ring.placement import UNAVAILABLE
+from zdynamo.plurals import counted, inflect
 from zdynamo.protocol.client import ChangeMember, ConversionStarted, ConvertPlacement, MemberChanged, Refused, Topology
 from zdynamo.protocol.cluster import MemberStatus, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import AmendLayout, View
@@ -104,4 +105,5 @@ def _names(members: Collection[MemberView]) -> str:
 
 def _format_partitions(partitions: list[int]) -> str:
     named = ", ".join(map(str, partitions[:5]))
-    return f"partitions {named}{f' and {len(partitions) - 5} others' if len(partitions) > 5 else ''}"
+    others = f" and {counted(len(partitions) - 5, 'other')}" if len(partitions) > 5 else ""
+    return f"{inflect(len(partitions), 'partition')} {named}{others}"

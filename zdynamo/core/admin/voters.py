@@ -12,6 +12,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Send
 from zdynamo.core.ring.majorities import MissingMajorities, missing_majorities
 from zdynamo.core.ring.placement import Placement
+from zdynamo.plurals import counted
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import NotVoting
 
@@ -65,11 +66,11 @@ class Voters(Service):
             owners = {owner for number in missing.down for each in ring.voting_sets(number) for owner in each}
             down = self._placement.names_to_start(owners)
             cause = f"owners are down: start {down}" if down else "new owners are not admitted yet"
-            yield f"{len(missing.down)} partitions have no voting majority because {cause}"
+            yield f"{counted(len(missing.down), 'partition has', 'partitions have')} no voting majority because {cause}"
         if missing.incomplete:
             yield (
-                f"{len(missing.incomplete)} partitions have no voting majority because too few owners have complete "
-                "data: reattach any missing disks, then run zdynamo bucket recover"
+                f"{counted(len(missing.incomplete), 'partition has', 'partitions have')} no voting majority because "
+                "too few owners have complete data: reattach any missing disks, then run zdynamo bucket recover"
             )
         if behind := set(self._replica.votes.not_voting(self._placement)).difference(missing.incomplete):
             yield f"cannot vote in {len(behind)} partitions until it has caught up on linearizable buckets"

@@ -17,6 +17,7 @@ from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS, ROUND_MAX
+from zdynamo.plurals import counted
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.cluster import NodeId
 
@@ -114,8 +115,8 @@ class HintEligibility(Service):
         owners = {owner for number in unknown for owner in self._placement.writers[number]}
         down = self._placement.names_to_start(owners)
         yield (
-            f"cannot store hints for {len(unknown)} partitions until their reaping rounds "
-            f"are known{f'; waiting for {down}' if down else ''}"
+            f"cannot store hints for {counted(len(unknown), 'partition until its', 'partitions until their')} "
+            f"reaping rounds are known{f'; waiting for {down}' if down else ''}"
         )
 
     def _unverified(self) -> list[int]:

@@ -15,6 +15,7 @@ from zdynamo.core.events import Effect, LogEvent
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import OWN_KEYS, SalvageBlocked
 from zdynamo.keyspace import PREFIX_BYTES
+from zdynamo.plurals import counted
 
 KEY = OWN_KEYS + b"scrub"
 PAUSE_MS = 25  # The shortest pause between slices.
@@ -68,7 +69,7 @@ class Scrub(Service):
         if self._obstacle:
             yield f"the scrub found damage that cannot be salvaged: {self._obstacle}"
         elif self._is_overdue():
-            yield f"the scrub is overdue, with {self._remaining()} partitions left to read"
+            yield f"the scrub is overdue, with {counted(self._remaining(), 'partition')} left to read"
 
     def _on_timer(self) -> list[Effect]:
         if self._progress.next_key is not None:

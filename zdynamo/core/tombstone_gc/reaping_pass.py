@@ -28,6 +28,7 @@ from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING, RELOCAT
 from zdynamo.core.tombstone_gc.purge import Purge
 from zdynamo.core.tombstone_gc.stripping import Rewriter, Stripper
 from zdynamo.keyspace import is_bucket_prefix
+from zdynamo.plurals import counted
 from zdynamo.protocol.background import BeginRound, Reap, ReapAsk, Reaped, ReapHeld, RoundBegun
 from zdynamo.protocol.cluster import NodeId
 
@@ -79,7 +80,7 @@ class ReapingPass(Task):
         items = self.items + await self._collect_rewritten()
         confirmed, rounds = await self._confirm(items)
         if unconfirmed := len(items) - len(confirmed):
-            self.remark = f"{unconfirmed} records are being repaired"
+            self.remark = f"{counted(unconfirmed, 'record is', 'records are')} being repaired"
         if not confirmed:
             return
         self._check_none_is_behind(rounds)
@@ -155,7 +156,7 @@ class ReapingPass(Task):
         self._participant.remove(self.partition, removed)
         self._stripper.on_reaped()
         if len(removed) < len(records):
-            self.remark = f"{len(records) - len(removed)} records changed during the pass"
+            self.remark = f"{counted(len(records) - len(removed), 'record')} changed during the pass"
 
     def _accept(self, peer: NodeId, response: PassResponse) -> bool:
         """Return True, or raise TaskFailed if this node or the peer can no longer take part."""

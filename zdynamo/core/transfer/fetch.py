@@ -48,6 +48,7 @@ from zdynamo.core.transfer.proof import (
 )
 from zdynamo.core.transfer.ranges import digest_ranges
 from zdynamo.keyspace import after_all_keys, partition_range
+from zdynamo.plurals import counted
 from zdynamo.protocol.background import FetchPartition, PartitionPage
 from zdynamo.protocol.cluster import NodeId
 
@@ -219,7 +220,8 @@ class PartitionTransfers(Service):
             yield f"{count} are being compared with other owners ({reasons}){waiting}"
         if self._unproven:
             yield (
-                f"{len(self._unproven)} partitions were recovered from too few up-to-date owners: "
+                f"{counted(len(self._unproven), 'partition was', 'partitions were')} "
+                "recovered from too few up-to-date owners: "
                 f"acknowledged writes may be missing, or deleted keys may reappear (buckets: {self._unproven_names()})"
             )
 

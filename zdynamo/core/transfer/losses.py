@@ -17,6 +17,7 @@ from zdynamo.core.context import NodeContext
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transfer.push import PushJob
+from zdynamo.plurals import counted
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.levels import LOSSES_LEVEL
 
@@ -76,11 +77,11 @@ class Losses(PushJob):
     def notices(self) -> Iterator[str]:
         if count := self._count_emptied():
             yield (
-                f"started empty, and too few other owners had the data of {count} partitions: "
+                f"started empty, and too few other owners had the data of {counted(count, 'partition')}: "
                 "keys may be missing; reattach the disks or restore backups before you recover any bucket"
             )
         if count := self._count_unshared():
-            yield f"sharing {count} partitions with the other owners, which may have lost some of their keys"
+            yield f"sharing {counted(count, 'partition')} with the other owners, which may have lost some of their keys"
 
     async def run(self) -> None:
         """Push one partition after another, and then retry those that remain."""

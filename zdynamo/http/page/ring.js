@@ -100,7 +100,7 @@ export class Ring {
     this.#arcs.classList.toggle("fine", this.#runs.length > 512);
     const several = step > 1 ? `; each segment represents ${step}` : "";
     const each = plural(Math.min(n, copies), "replica");
-    setText(this.#about, `${count(partitions)} partitions, ${each} each${several}`);
+    setText(this.#about, `${plural(partitions, "partition")}, ${each} each${several}`);
   }
 
   /** Draw a rim around the partitions that have an owner that is not alive. */
