@@ -187,7 +187,7 @@ class _BackupWriter:
         """
         emptied_at_ms = {}
         self._progress(description="verifying", completed=0)
-        for node in nodes:
+        for node in sorted(nodes, key=lambda each: (each.name, each.id)):
             try:
                 states = await asyncio.to_thread(verify_checkpoint, draft / node.id, files[node.id], draft)
             except StoreDamaged as error:
