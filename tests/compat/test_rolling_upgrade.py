@@ -201,7 +201,7 @@ def test_an_upgrade_from_0_2_with_a_rollback_a_kill_and_a_join_loses_and_fails_n
     cluster.restart("db1", CURRENT)
     refused = cluster.command("upgrade", "finalize")
     assert (refused.returncode, "db2 runs zdynamo 0.2" in refused.stderr) == (1, True)
-    assert "possible, to zdynamo 0.2" in cluster.command("upgrade", "status").stdout
+    assert "Nodes can run 0.2 or later" in cluster.command("upgrade", "status").stdout
 
     cluster.restart("db1", cluster.old_python)
     assert cluster.members("version") == ["0.2"] * 3
