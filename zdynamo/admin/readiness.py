@@ -15,7 +15,7 @@ A node that recovers from a power cut is ready once it reaches the other owners,
 
 from zdynamo.admin.ownership import partitions_below_quorum
 from zdynamo.core.ring.machines import Machines
-from zdynamo.plurals import counted
+from zdynamo.plurals import counted, inflect
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -36,7 +36,8 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
         )
     if catching_up := counters.get("linearizable.catching_up", 0):
         problems.append(
-            f"{counted(catching_up, 'partition is', 'partitions are')} catching up: this node cannot vote in them yet"
+            f"{counted(catching_up, 'partition is', 'partitions are')} catching up: "
+            f"this node cannot vote in {inflect(catching_up, 'it', 'them')} yet"
         )
     quorums = description.statistics.r, description.statistics.w
     in_layout = topology.layout.member_ids

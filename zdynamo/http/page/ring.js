@@ -2,7 +2,7 @@
 // partitions with the same owners form one arc whose width is proportional to their number.
 
 import { svg, html, setText } from "./dom.js";
-import { count, plural, stateOf } from "./format.js";
+import { plural, stateOf } from "./format.js";
 
 const OUTER = 236, HOLE = 118, GAP = 3;
 const DRAWN_MAX = 4096;  // Maximum segments. Above this, each segment shows the first of several partitions.
