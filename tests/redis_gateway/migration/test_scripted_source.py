@@ -298,7 +298,7 @@ def test_the_check_warns_about_a_long_collection(source, length, is_slow):
     ("section", "fields", "warnings"),
     [
         (b"stats", b"evicted_keys:0", []),
-        (b"stats", b"evicted_keys:3", ["Redis has evicted 3 keys"]),
+        (b"stats", b"evicted_keys:3", ["Redis has evicted 3 of its keys"]),
         (b"commandstats", b"cmdstat_client|tracking:calls=1,usec=0", ["CLIENT TRACKING was called"]),
         (b"keyspace", b"db2:keys=1,subexpiry=1", []),
         (b"keyspace", b"db0:keys=1\r\ndb2:keys=1\r\ndb11:keys=1", ["other databases have keys too (0, 11)"]),

@@ -4,7 +4,6 @@ import re
 from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
-from zdynamo.plurals import counted
 from zdynamo.redis.commands import Entry
 from zdynamo.redis.database.buckets import bucket_of
 from zdynamo.redis.migration.reader import FIELD_EXPIRY, Reader, Skipped
@@ -71,9 +70,7 @@ async def find_warnings(source: Source, database: int) -> list[str]:
     """Return the problems that the operator must judge. Raises: SourceError."""
     warnings = []
     if (evicted := (await read_info(source.connection, "stats")).get("evicted_keys", "0")) != "0":
-        warnings.append(
-            f"Redis has evicted {counted(evicted, 'key')}, but zdynamo evicts none: give cached keys an expiry"
-        )
+        warnings.append(f"Redis has evicted {evicted} of its keys, but zdynamo evicts none: give cached keys an expiry")
     if (await count_calls(source.connection)).get("client|tracking"):
         warnings.append(TRACKING)
     if version_of(await read_info(source.connection, "server")) > GATEWAY_VERSION:
