@@ -60,3 +60,9 @@ def test_an_address_without_a_scheme_is_a_tcp_endpoint(address: str, expected: s
 @pytest.mark.parametrize("address", ["localhost:7400", "tcp://a.test:7400", "fe80.example:1"])
 def test_only_names_have_to_be_looked_up(address: str) -> None:
     assert has_name(address)
+
+
+@pytest.mark.parametrize("url", ["http://a:7403", "https://a:7403", "redis://a:6379/1", "rediss://a:6379"])
+def test_the_url_of_another_protocol_is_refused_with_the_port_to_use(url):
+    with pytest.raises(ValueError, match="a node's client port"):
+        check_address(url)

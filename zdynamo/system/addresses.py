@@ -32,9 +32,9 @@ def split(address: str) -> tuple[str, int]:
 def check_address(address: str) -> None:
     """Raise a ValueError that describes the expected form if the address is invalid."""
     scheme, _, place = endpoint(address).partition("://")
-    if scheme in ("http", "https"):
+    if scheme in ("http", "https", "redis", "rediss"):
         raise ValueError(
-            f"{address!r} has the scheme {scheme}: write HOST:PORT with the client port, not the HTTP port"
+            f"{address!r} has the scheme {scheme}: write HOST:PORT with a node's client port, not an HTTP or Redis port"
         )
     if scheme not in SCHEMES:
         raise ValueError(f"{address!r} has the scheme {scheme}: write HOST:PORT, or use one of {', '.join(SCHEMES)}")
