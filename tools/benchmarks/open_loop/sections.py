@@ -9,7 +9,7 @@ from harness.output import draw_panels, format_figure, format_table
 
 from benchmarks.open_loop import overload, service_level
 from benchmarks.open_loop.clients import IN_FLIGHT, Interval
-from benchmarks.open_loop.targets import names_baseline
+from benchmarks.open_loop.targets import is_baseline
 
 K = TypeVar("K")
 T = TypeVar("T")
@@ -52,7 +52,7 @@ used {other:.2f} cores. The hypervisor withheld at most {stolen:.2f} cores (stea
 
 
 def render_service_level(runs: Sequence[service_level.Result]) -> Iterator[str]:
-    rows = [row for run in runs for row in run.results if not names_baseline(row.system)]
+    rows = [row for run in runs for row in run.results if not is_baseline(row.system)]
     rows.sort(key=lambda row: list(SITUATIONS).index(row.work))
     yield "### Service level"
     yield SERVICE_LEVEL.format(keys=runs[-1].keys, rate=median(row.ops_s for row in rows))
@@ -68,12 +68,12 @@ def render_service_level(runs: Sequence[service_level.Result]) -> Iterator[str]:
     if any(row.system.startswith("etcd") for row in rows):
         yield SERVICE_LEVEL_ETCD
     yield _describe_machine(rows)
-    yield from (f"Error in {problem}." for run in runs for problem in run.problems if not names_baseline(problem))
+    yield from (f"Error in {problem}." for row in rows for problem in service_level.find_problems(row))
 
 
 def render_overload(runs: Sequence[overload.Result], folder: Path, plot: str) -> Iterator[str]:
     """Yield the blocks of the section, and write its plot to the path `plot` within `folder`."""
-    rows = [row for run in runs for row in run.rows if not names_baseline(row.system)]
+    rows = [row for run in runs for row in run.rows if not is_baseline(row.system)]
     rows.sort(key=lambda row: (row.work == "stall", row.load))
     yield "### Slow nodes"
     yield OVERLOAD.format(result=runs[-1], in_flight=IN_FLIGHT)

@@ -100,9 +100,9 @@ def find_interpreters(baselines: Sequence[str]) -> dict[str, str]:
     return {CURRENT: sys.executable} | {f"{CURRENT} {each}": _find_interpreter(each) for each in baselines}
 
 
-def names_baseline(text: str) -> bool:
-    """Return True if the text contains a name that `find_interpreters` gives to a baseline."""
-    return f"{CURRENT} " in text
+def is_baseline(system: str) -> bool:
+    """Return True for a name that `find_interpreters` gives to a baseline."""
+    return system.startswith(f"{CURRENT} ")
 
 
 def _find_interpreter(baseline: str) -> str:
