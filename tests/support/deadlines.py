@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 SETUP_MS = 60_000  # For a request that must succeed and is slow, such as creating a bucket.
+REAPED_SECONDS = 150.0  # Any write may be hedged, and its receipt then keeps a tombstone for a minute.
 REMOVE_TIMEOUT = "--timeout-ms=2000"  # `zdynamo remove` waits this long for a dead member to respond.
 
 

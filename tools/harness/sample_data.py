@@ -21,6 +21,7 @@ from zdynamo.errors import RequestError
 
 NAMES = "abcde"
 TIMEOUT_S = 60
+REAPING_TIMEOUT_S = TIMEOUT_S + 60  # If a write was hedged, its receipt keeps the tombstone for a minute.
 TTL_MS = 50 * 365 * 86_400_000
 DELETED = [f"deleted-{number}" for number in range(8)]
 REAPED = [f"reaped-{number}" for number in range(8)]
@@ -83,7 +84,10 @@ def write_values(client: Client) -> None:
             client.put("conflict", [item], bucket=bucket, context=context, w=3)
     for key in REAPED:
         client.delete(key, w=3)
-    wait_until(lambda: not any(replica.digest for key in REAPED for replica in client.explain(key).replicas))
+    wait_until(
+        lambda: not any(replica.digest for key in REAPED for replica in client.explain(key).replicas),
+        timeout_s=REAPING_TIMEOUT_S,
+    )
 
 
 def write_during_outage(client: Client) -> None:
@@ -246,15 +250,15 @@ def run(*arguments: str) -> str:
     return subprocess.check_output([sys.executable, "-m", "zdynamo", *arguments], text=True)
 
 
-def wait_until(condition: Callable[[], bool]) -> None:
+def wait_until(condition: Callable[[], bool], *, timeout_s: float = TIMEOUT_S) -> None:
     """Poll the condition, treating a failed request as false."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         with suppress(RequestError):
             if condition():
                 return
         time.sleep(0.1)
-    raise TimeoutError(f"the cluster did not reach the expected state within {TIMEOUT_S} s")
+    raise TimeoutError(f"the cluster did not reach the expected state within {timeout_s} s")
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import has_recovered, kill, node_status, wait_until
 from support.cli import zdynamo
+from support.deadlines import REAPED_SECONDS
 from support.local import Local, local
 from support.processes import Nodes
 
@@ -194,7 +195,7 @@ def test_a_node_that_rejoins_from_a_backup_resurrects_no_key(nodes: Nodes, tmp_p
     zdynamo("backup", backups, **asked)
     zdynamo("delete", "gone", **asked)
     zdynamo("put", "newer", "x", **asked)
-    wait_until(lambda: node_status(first).counters.get("tombstones.reaped", 0) > 0)
+    wait_until(lambda: node_status(first).counters.get("tombstones.reaped", 0) > 0, REAPED_SECONDS)
     kill(last)
     shutil.rmtree(last.data)
 

@@ -9,13 +9,13 @@ from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.relay.links import ImpairedLink, Impairment
 from fault_tests.workloads.clients import LoadClient, clients_of
 from harness.cluster import wait_until
+from support.deadlines import REAPED_SECONDS
 
 from zdynamo.admin.rpc import ask
 from zdynamo.protocol.client import Done, Put
 
 pytestmark = pytest.mark.slow
 
-REAPED_SECONDS = 150.0  # A tombstone with a receipt is kept for a minute.
 DEADLINE_MS = 2_000
 KEYS = 60
 SOME = 7  # Few enough to complete before the unresponsive node is marked down.

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import description_of, wait_until
 from support.cli import as_text, zdynamo
-from support.deadlines import SETUP_MS
+from support.deadlines import REAPED_SECONDS, SETUP_MS
 from support.processes import all_own, terminate
 
 from zdynamo import Client
@@ -74,7 +74,10 @@ def test_all_keys_return_when_volumes_and_a_backup_return_one_at_a_time(nodes, t
         assert not all(db.get(key).exists for key in VALUES)
         db.put_many(VALUES, bucket="meanwhile")
         db.put_many(VALUES, bucket="sessions", ttl_ms=1)
-    wait_until(lambda: sum(counter(node, "tombstones.reaped") or 0 for node in (survivor, *victims)) >= 3 * len(VALUES))
+    wait_until(
+        lambda: sum(counter(node, "tombstones.reaped") or 0 for node in (survivor, *victims)) >= 3 * len(VALUES),
+        REAPED_SECONDS,
+    )
     assert back_up(backups, survivor, "--partial")["partial"]
     refused = as_text(zdynamo("safe", "stop", survivor.name, f"--node={survivor.address}"))
     assert (refused.returncode, "started empty, so keys may be missing" in refused.stderr) == (1, True)
