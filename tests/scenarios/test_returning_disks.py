@@ -31,6 +31,7 @@ from zdynamo.protocol.client import (
     RecoverPartitions,
 )
 from zdynamo.protocol.levels import FeatureLevel
+from zdynamo.simulation.accidents.run import SHARING_MS
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.register_invariants import all_vote
@@ -258,6 +259,27 @@ def test_a_copy_that_was_made_after_a_loss_revives_no_deleted_key(name):
     swap(simulation, {name: stale})
 
     assert simulation.nodes[name].node.counters["partitions.quarantined"] == 1
+    assert type(get(simulation, "b", b"k", r=3)) is Absent
+
+
+def test_sharing_does_not_wait_for_a_request_that_an_owner_lost_in_a_restart():
+    simulation = small_cluster()
+    disks = lose_a_write(simulation)
+    simulation.disks["b"].store.disk_space = "little"  # It refuses the push, which a therefore repeats.
+    swap(simulation, {"a": disks["a"]}, until_shared=False)
+    simulation.run(500)
+    simulation.network.isolate("b", "abc")
+    simulation.run_until(lambda: simulation.nodes["a"].node.in_progress()["operations"])
+    simulation.kill("b")
+    simulation.network.heal()
+    simulation.disks["b"].store.disk_space = "enough"
+
+    simulation.start("b", "a")
+    simulation.run(SHARING_MS)
+    stale = simulation.disks["a"].copy()
+    delete_and_reap(simulation, b"k")
+    swap(simulation, {"a": stale})
+
     assert type(get(simulation, "b", b"k", r=3)) is Absent
 
 

@@ -75,6 +75,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.core.step import Step
 from zdynamo.core.store import Store
 from zdynamo.core.subscriptions import Subscriptions
+from zdynamo.core.tasks.job import fail_job_requests
 from zdynamo.core.timers import Timers
 from zdynamo.core.tombstone_gc.leader import Reaper
 from zdynamo.core.tombstone_gc.migration import IndexMigration
@@ -294,6 +295,7 @@ class Node:
                 effects += self._dispatch(sender, message)
         for member in placement.restarted_since(before) if before else ():
             effects += self._dispatcher.on_peer_restarted(member)
+            effects += fail_job_requests(self._pending, member)
         for member in sorted(placement.down - (before.down if before else frozenset())):
             effects += self._dispatcher.on_peer_failed(member, unavailable=True)
         return effects

@@ -9,7 +9,7 @@ from zdynamo.core.background.throttle import Account
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect
 from zdynamo.core.peers.response_times import Numbered
-from zdynamo.core.pending import Operation
+from zdynamo.core.pending import Operation, Pending
 from zdynamo.core.tasks.task import NoResponse, Response, Task, WakeUp
 from zdynamo.core.timers import NEVER
 from zdynamo.protocol.cluster import NodeId
@@ -70,3 +70,9 @@ class Job(Service, Task):
         if not self.has_ended:
             self._timer.set(NEVER if self._awaited else self.due_ms)
         return effects
+
+
+def fail_job_requests(pending: Pending, restarted: NodeId) -> list[Effect]:
+    """Fail the jobs' requests to a peer that has restarted, because its new process does not respond to them."""
+    operations = [each for each in pending.waiting_for(restarted) if isinstance(each.handler, Job)]
+    return [effect for each in operations for effect in each.handler.on_failure(restarted, each)]
