@@ -270,6 +270,7 @@ def test_sharing_does_not_wait_for_a_request_that_an_owner_lost_in_a_restart():
     simulation.run(500)
     simulation.network.isolate("b", "abc")
     simulation.run_until(lambda: simulation.nodes["a"].node.in_progress()["operations"])
+    assert simulation.nodes["a"].node.replica.partitions[0].is_unshared
     simulation.kill("b")
     simulation.network.heal()
     simulation.disks["b"].store.disk_space = "enough"

@@ -11,6 +11,7 @@ from support.nodes import (
     LoneNode,
     get,
     layout_changing,
+    member,
     put,
     responses,
     sent,
@@ -348,6 +349,18 @@ def test_an_unresponsive_source_is_retried_after_a_delay() -> None:
     assert [to for to, _ in fetches(silent)] == ["c"]
     assert without_source == []
     assert [to for to, _ in fetches(again)] == ["b"]
+
+
+@pytest.mark.parametrize(("restarted", "requests"), [("b", 1), ("c", 0)])
+def test_a_page_is_requested_again_as_soon_as_its_source_has_restarted(restarted, requests) -> None:
+    node = RecoveringNode()
+    assert [to for to, _ in fetches(node.effects)] == ["b"]
+    new = member(restarted, generation=2, version=2)
+    members = tuple(replace(each, record=new) if each.record.id == restarted else each for each in node.view.members)
+
+    node.step(ViewChanged(replace(node.view, number=2, members=members)))
+
+    assert len(fetches(node.tick())) == requests
 
 
 def test_a_transfer_resumes_after_a_restart() -> None:

@@ -73,6 +73,6 @@ class Job(Service, Task):
 
 
 def fail_job_requests(pending: Pending, restarted: NodeId) -> list[Effect]:
-    """Fail the jobs' requests to a peer that has restarted, because its new process does not respond to them."""
+    """Fail the jobs' requests to a peer that has restarted, because it may have lost them. The jobs retry."""
     operations = [each for each in pending.waiting_for(restarted) if isinstance(each.handler, Job)]
     return [effect for each in operations for effect in each.handler.on_failure(restarted, each)]

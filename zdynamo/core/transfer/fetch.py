@@ -116,7 +116,12 @@ class PartitionTransfers(Service):
             self._replica.votes.reincarnate()
             self._partitions.recover_owned(reason)
             self._partitions.mark_rounds(lost=True)
-        self._in_flight = {number: sent for number, sent in self._in_flight.items() if not placement.is_down(sent.peer)}
+        restarted = placement.restarted_since(before) if before else ()
+        self._in_flight = {
+            number: sent
+            for number, sent in self._in_flight.items()
+            if not placement.is_down(sent.peer) and sent.peer not in restarted
+        }
         self._rebuild_queue(self._step.now_ms)
         if not reason:
             return []
