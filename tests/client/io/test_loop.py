@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from support.scripted_node import ScriptedCluster, ScriptedNode
+from zmq.utils.garbage import GarbageCollectorThread
 
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.io.loop import LoopClient
@@ -36,14 +37,16 @@ def with_client(cluster: InProcessCluster, body: Callable[[LoopClient], Awaitabl
 
 def test_the_loop_client_has_the_full_async_api_and_no_thread(cluster: InProcessCluster) -> None:
     async def body(client: LoopClient) -> None:
-        before = threading.active_count()
+        before = set(threading.enumerate())
         await asyncio.gather(*(client.put(f"key/{number}", number) for number in range(300)))
         found = await client.get_many([f"key/{number}" for number in range(300)])
         assert [value.value for value in found.values()] == list(range(300))
         assert await client.update("key/0", lambda value: value + 1) == 1
         assert len([key async for key in client.keys(prefix="key/")]) == 300
         assert await client.delete("key/0") is True
-        assert threading.active_count() == before
+        started = set(threading.enumerate()) - before
+        # A node starts pyzmq's collector when it first sends a large batch of responses.
+        assert [thread for thread in started if not isinstance(thread, GarbageCollectorThread)] == []
 
     with_client(cluster, body)
 
