@@ -76,7 +76,7 @@ WEB_REDIS = """Redis {Redis} has a primary and two replicas, each with a sentine
 over early (`down-after-milliseconds {down_after_ms}`), and an isolated primary soon refuses writes
 (`min-replicas-to-write 1`, `min-replicas-max-lag 1`). Django uses redis-py {redis-py} with the retries of the
 [Redis guide](../guide/redis.md#django), and timeouts of 1 s. **Those settings do not retry an isolated primary's
-`NOREPLICAS` error,** so its pages fail immediately. A client that retries the error waits for the failover instead.
+`NOREPLICAS` error,** so pages fail immediately. A client that retries the error waits for the failover instead.
 Some faults affect only a replica, and no manual failover precedes a restart. A sentinel that was frozen starts no
 failover for 30 s, so the freezes come last, and the second and third may pass without one."""
 SYSTEMS = {
