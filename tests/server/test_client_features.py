@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 from support.clusters import eventually
+from support.deadlines import SETUP_MS
 
 from zdynamo import DELETE, Client, errors
 from zdynamo.protocol.client import Explained
@@ -175,11 +176,11 @@ def test_an_update_sets_the_expiry_from_its_ttl_or_that_of_the_bucket(db: Client
 def test_a_batch_returns_one_result_per_key(db: Client) -> None:
     names = [f"many-{number}" for number in range(1_000)]
 
-    written = db.put_many({name: name for name in names})
-    found = db.get_many([*names, "absent", "k" * 5_001])
+    written = db.put_many({name: name for name in names}, deadline_ms=SETUP_MS)
+    found = db.get_many([*names, "absent", "k" * 5_001], deadline_ms=SETUP_MS)
     deleted = db.delete_many([*names[:10], "absent"])
 
-    assert all(isinstance(context, bytes) for context in written.values())
+    assert [context for context in written.values() if not isinstance(context, bytes)] == []
     assert [value.value for value in list(found.values())[:1_000]] == names
     assert not found["absent"]
     assert isinstance(found["k" * 5_001], errors.Refused)
@@ -188,7 +189,7 @@ def test_a_batch_returns_one_result_per_key(db: Client) -> None:
 
 def test_a_listing_resumes_from_a_cursor(db: Client) -> None:
     names = {b"listed-%d" % number for number in range(200)}
-    db.put_many(dict.fromkeys(names, 1))
+    db.put_many(dict.fromkeys(names, 1), deadline_ms=SETUP_MS)
     db.put("listed-gone", 1)
     db.delete("listed-gone")
 
