@@ -20,6 +20,7 @@ COMMITS = {
     "0.6": "f73e7ad",
     "0.7": "625ac0e",
     "0.8": "31040b1",
+    "0.9": "07ea2af",
 }
 PREVIOUS = list(COMMITS)[-1]  # The release before the version of this checkout.
 CACHE_VARIABLE = "TEST_ZDYNAMO_RELEASES"  # Nodes refuse unknown variables that start with ZDYNAMO_.
