@@ -57,14 +57,15 @@ def test_after_a_power_cut_of_all_nodes_each_is_ready_while_it_still_recovers():
     assert all(view(simulation, name).description.counters["partitions.recovering"] for name in NAMES)
 
 
-def test_after_a_power_cut_a_node_is_not_ready_while_another_owner_is_missing():
+def test_after_a_power_cut_the_survivors_are_ready_while_another_owner_is_missing():
     simulation = cluster()
     for name in NAMES:
         simulation.cut_power(name)
 
     start_with_slow_recovery(simulation, "ab")
 
-    assert "16 partitions are recovering" in problems(simulation, "a")[0]
+    assert [problems(simulation, name) for name in "ab"] == [[]] * 2
+    assert view(simulation, "a").description.counters["partitions.recovering"] == 16
 
 
 def test_a_node_that_has_lost_its_disk_is_not_ready_until_it_has_recovered():

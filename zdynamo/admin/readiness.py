@@ -10,7 +10,7 @@ so it needs only R, W or a majority of the replicas. Otherwise one failure would
 A node that is catching up on linearizable buckets is not ready, so that a rolling restart waits until it votes again. A
 missing voting majority does not affect readiness: the node still serves other buckets, and waiting would not help.
 
-A node that recovers from a power cut is ready once it reaches the other owners, because reads then merge all copies.
+A node that recovers from a power cut is ready, because it serves every request that another node could serve.
 """
 
 from zdynamo.admin.ownership import partitions_below_quorum

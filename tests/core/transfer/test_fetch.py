@@ -30,6 +30,7 @@ from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.transfer.fetch import HANDSHAKE_POLL_MS
+from zdynamo.core.transfer.missing_owners import WAIT_MS
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
 from zdynamo.protocol.client import Absent, DescribeNode, Found, OutcomeUnknown, QuorumNotMet
@@ -312,6 +313,8 @@ def test_owners_that_are_down_are_waited_for_without_a_busy_loop() -> None:
     node = RecoveringNode(view(took_over=True, down="bc"))
 
     assert node.effects == []
+    assert node.next_due_ms == node.monotonic_ms + WAIT_MS
+    assert node.tick(WAIT_MS) == []
     assert node.next_due_ms is None
     assert "waiting for b, c" in node.notices[1]
 

@@ -162,6 +162,11 @@ class Buckets:
         """The smallest write quorum of any bucket. An individual request may specify a smaller one."""
         return min(rules.w for rules in self.rules)
 
+    @property
+    def strict(self) -> list[str]:
+        """The names of the buckets that set `pr`, whose reads must be fresh or fail."""
+        return sorted(rules.name for rules in self.rules if rules.pr)
+
     def _with_defaults(self, bucket: Bucket) -> Bucket:
         r, w = bucket.r or self._limits.r, bucket.w or self._limits.w
         return replace(bucket, r=max(r, bucket.pr), w=max(w, bucket.pw))

@@ -87,9 +87,9 @@ class Partition:
     """The state of one partition. Change it only through its methods, which stage the persistent fields."""
 
     __slots__ = (
-        "_store", "emptied_at_ms", "has_stale_registers", "is_unshared", "left_over", "loss_at_ms", "number", "owned",
-        "quarantined_to", "reason", "retry_reason", "round", "state", "taken_under", "told_round", "transfers",
-        "tree",
+        "_store", "emptied_at_ms", "has_stale_registers", "has_stopped_waiting", "is_unshared", "left_over",
+        "loss_at_ms", "number", "owned", "quarantined_to", "reason", "retry_reason", "round", "state", "taken_under",
+        "told_round", "transfers", "tree",
     )  # fmt: skip
 
     def __init__(self, store: Store, number: int, saved: SavedPartition | None = None) -> None:
@@ -111,6 +111,7 @@ class Partition:
         self.is_unshared = saved.is_unshared  # The other owners may have lost records that this copy has.
         self.emptied_at_ms = saved.emptied_at_ms  # When this store, which started empty, was part of a loss, or 0.
         self.has_stale_registers = False  # Derived from the quarantine; see `linearizable/stale_registers.py`.
+        self.has_stopped_waiting = False  # In the latest recovery. Not saved; see `transfer/missing_owners.py`.
 
     @property
     def is_settled(self) -> bool:
@@ -243,6 +244,10 @@ class Partition:
         self._transition(state)
         self._save()
 
+    def stop_waiting(self) -> None:
+        """Record that this recovery has every fsynced write, and has waited long enough for the missing owners."""
+        self.has_stopped_waiting = True
+
     def settle(self, *, had_no_source: bool = False) -> None:
         """Complete the recovery. The commit fsyncs the state together with all fetched records.
 
@@ -285,6 +290,7 @@ class Partition:
         if not may_lack_fsynced_data(self.reason):
             self.reason = reason
         self.transfers = {}
+        self.has_stopped_waiting = False
 
     def _transition(self, state: State) -> None:
         assert state in CHANGES[self.state], f"partition {self.number} cannot go from {self.state} to {state}"

@@ -32,7 +32,7 @@ from zdynamo.core.records.record import (
 from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, header_in, register_in, stamp_of
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
-from zdynamo.core.replica.partitions import Partitions
+from zdynamo.core.replica.partitions import Partition, Partitions
 from zdynamo.core.replica.quarantine import Quarantine
 from zdynamo.core.replica.recovery_reasons import may_lack_fsynced_data
 from zdynamo.core.replica.tombstones import Tombstones
@@ -154,8 +154,12 @@ class Replica:
             return False
         return digest_of((self.store.get(key) or b"")[BIRTH_BYTES:]) == digest
 
+    def is_trusted(self, partition: Partition, key: bytes) -> bool:
+        """Return True if reads in the key's bucket count this copy as settled, so that it can prove a key absent."""
+        return partition.is_settled or (partition.has_stopped_waiting and not self.buckets.of_key(key).pr)
+
     def read_for_peer(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
-        """Return a key's record and whether its partition is settled (owned and not recovering).
+        """Return a key's record and whether this node counts as a settled owner of the key.
 
         Omit the record if its digest equals `known`.
 
@@ -163,7 +167,7 @@ class Replica:
         that moves reads before this node does.
         """
         partition = self.partitions[key[0] << 8 | key[1]]
-        settled = partition.state == "settled" and partition.owned
+        settled = partition.owned and self.is_trusted(partition, key)
         record = ((self.store.get(key) if settled else self._stored(key)) or b"")[BIRTH_BYTES:]
         same, comparing = known != 0 and digest_of(record) == known, partition.state == "comparing" and partition.owned
         return ReplicaFetched(request, settled, partition.round, b"" if same else record, same, comparing)

@@ -3,7 +3,8 @@
 A recovering partition is fetched from one owner at a time, page by page, and merged with the local records. It becomes
 *settled* (recovered) after complete transfers from N-W+1 settled owners, which together have every write that W
 replicas acknowledged. If too few owners are settled, it settles after transfers from all of them, with a warning
-that the recovery is *unproven*.
+that the recovery is *unproven*. After a power cut, it waits only a minute for those that are down
+(`missing_owners.py`).
 
 Pages omit the key ranges that this node already has (`ranges.py`), so only the differences are sent.
 
@@ -38,6 +39,7 @@ from zdynamo.core.tasks.job import Job
 from zdynamo.core.timers import NEVER
 from zdynamo.core.transfer.countdown import Countdown
 from zdynamo.core.transfer.losses import Losses
+from zdynamo.core.transfer.missing_owners import MissingOwners
 from zdynamo.core.transfer.pages import PageMerger, empty_page, page_for
 from zdynamo.core.transfer.proof import (
     can_discard_hint,
@@ -45,6 +47,7 @@ from zdynamo.core.transfer.proof import (
     completed_transfers,
     has_all_writes,
     is_loss,
+    remaining_sources,
 )
 from zdynamo.core.transfer.ranges import digest_ranges
 from zdynamo.keyspace import after_all_keys, partition_range
@@ -90,6 +93,7 @@ class PartitionTransfers(Service):
         self._backoff_until_ms: dict[NodeId, int] = {}  # When each peer's backoff ends.
         self._paused_until_ms = 0  # The end of the pause that a peer requested or needs.
         self._merger = PageMerger(context)
+        self._missing_owners = MissingOwners(context)
         self._countdown = Countdown("transfers.remaining_ms")
         self._settled = 0  # Partitions settled since the queue was last empty.
         self._unproven: set[int] = set()  # Partitions that this process settled without enough settled sources.
@@ -103,6 +107,7 @@ class PartitionTransfers(Service):
         """Adopt a new layout, start recovery if data may have been lost, and rebuild the queue."""
         view = placement.view
         placement.drop_former_members(self._backoff_until_ms)
+        self._missing_owners.on_view(placement, before)
         self._startup_check.record_generation(view.me.generation)
         reason = ""
         if before is None or before.layout != placement.layout:
@@ -203,24 +208,14 @@ class PartitionTransfers(Service):
         """Return the remaining time, and count the partitions that serve reads while they recover from a power cut."""
         if not self._queue:
             return {}
-        reached = {node for node in self._placement.members.keys() - self._placement.down if self._has_handshake(node)}
-        reached.add(self._placement.me)
-        readable = (
-            each.state == "comparing"
-            and each.had_only_power_cut
-            and reached.issuperset(self._placement.readers[each.number])
-            for each in self._queue
-            if not each.taken_under
-        )
+        readable = (each.had_only_power_cut and not (each.is_stale or each.taken_under) for each in self._queue)
         return {"partitions.recovering_readable": sum(readable)} | self._countdown.statistics(self._step.now_ms)
 
     def notices(self) -> Iterator[str]:
         """Yield operator notices about recovering partitions and possibly incomplete recoveries."""
         if self._queue:
             reasons = ", ".join(sorted({partition.reason for partition in self._queue}))
-            sources = {owner for partition in self._queue for owner in _missing_sources(partition, self._placement)}
-            missing = sorted(sources)
-            waiting = f"; waiting for {self._placement.names(missing)}" if missing else ""
+            waiting = self._missing_owners.describe(self._queue)
             count = f"{len(self._queue)} of {self._owned} partitions"
             yield f"{count} are being compared with other owners ({reasons}){waiting}"
         if self._unproven:
@@ -252,6 +247,8 @@ class PartitionTransfers(Service):
             if pause_ms or space == "none":
                 self._timer.by(now_ms + (RETRY_MS if space == "none" else pause_ms))
                 return effects
+            if now_ms >= self._missing_owners.wait_ends_at_ms(partition):
+                partition.stop_waiting()
             is_fetched = self._is_fetched(partition)
             if partition.state == "quarantined" and is_fetched:
                 may_drop = can_discard_stale(partition, self._placement, self._buckets.w_min)
@@ -270,7 +267,8 @@ class PartitionTransfers(Service):
             else:
                 self._requeue(partition)
         if len(self._queue) > len(self._in_flight):  # The others wait for disk space, or for peers.
-            self._timer.by(min((at_ms for at_ms in self._backoff_until_ms.values() if at_ms > now_ms), default=NEVER))
+            times_ms = (*self._backoff_until_ms.values(), *self._missing_owners.deadlines_at_ms.values())
+            self._timer.by(min((at_ms for at_ms in times_ms if at_ms > now_ms), default=NEVER))
         return effects
 
     def _expire_requests(self) -> int:
@@ -325,9 +323,9 @@ class PartitionTransfers(Service):
         needs_sources = partition.owned or partition.is_stale
         if not needs_sources or has_all_writes(partition, self._placement, self._buckets.w_min):
             return True
-        members = self._placement.members
-        owners = [each for each in self._placement.readers[partition.number] if each in members]  # Skip removed.
-        return all(partition.transfer_from(each).is_complete for each in owners if each != self._placement.me)
+        if partition.has_stopped_waiting and not self._buckets.strict:
+            return True
+        return not remaining_sources(partition, self._placement)
 
     def _settle(self, partition: Partition) -> list[Effect]:
         """Mark a partition as recovered once its transfers are complete and its stale copy has left the quarantine."""
@@ -414,9 +412,3 @@ class PartitionTransfers(Service):
         for name, number in {"partitions.recovering": recovering, "partitions.taking_over": self.taking_over}.items():
             if number or name in self._counters:
                 self._counters[name] = number
-
-
-def _missing_sources(partition: Partition, placement: Placement) -> list[NodeId]:
-    """Return the owners that are down and whose transfer is incomplete. No transfer waits for a removed owner."""
-    owners = placement.readers[partition.number]
-    return [owner for owner in owners if owner in placement.down and not partition.transfer_from(owner).is_complete]

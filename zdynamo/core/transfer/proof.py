@@ -5,6 +5,7 @@ Any N-W+1 owners include one that has acknowledged a given write, unless owners 
 
 from zdynamo.core.replica.partitions import Partition, Transfer
 from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.levels import LOSSES_LEVEL
 
 
@@ -12,6 +13,12 @@ def completed_transfers(partition: Partition, placement: Placement) -> list[Tran
     """Return the transfers from other owners that have reached their last page."""
     others = (owner for owner in placement.readers[partition.number] if owner != placement.me)
     return [transfer for transfer in map(partition.transfer_from, others) if transfer.is_complete]
+
+
+def remaining_sources(partition: Partition, placement: Placement) -> list[NodeId]:
+    """Return the other owners whose transfer is incomplete. No transfer waits for a removed owner."""
+    owners = (owner for owner in placement.readers[partition.number] if owner in placement.members)
+    return [owner for owner in owners if owner != placement.me and not partition.transfer_from(owner).is_complete]
 
 
 def has_all_writes(partition: Partition, placement: Placement, w: int) -> bool:
@@ -24,6 +31,20 @@ def has_all_writes(partition: Partition, placement: Placement, w: int) -> bool:
         each.source_was_settled and each.skipped_nothing for each in completed_transfers(partition, placement)
     )
     return sources >= _sources_needed(partition, placement, w)
+
+
+def has_fsynced_writes(partition: Partition, placement: Placement, w: int) -> bool:
+    """Return True if the copy can lack only writes that a power cut undid, here or on its sources.
+
+    A serving owner still has all that it fsynced, so it counts as a source. Buckets with W=1 do not count for it, as
+    in `is_loss`: a write that only another owner stored was never in this copy. A lost, old or damaged copy never
+    qualifies.
+    """
+    if partition.is_stale or not (partition.had_only_power_cut or partition.is_newly_owned):
+        return False
+    if partition.taken_under or partition.is_newly_owned:
+        return _has_durable_sources(partition, placement, w)
+    return _has_durable_sources(partition, placement, max(2, w), own_copies=1)
 
 
 def can_discard_stale(partition: Partition, placement: Placement, w: int) -> bool:
@@ -56,9 +77,9 @@ def is_loss(partition: Partition, placement: Placement, w_min: int) -> bool:
     return not _has_durable_sources(partition, placement, w)
 
 
-def _has_durable_sources(partition: Partition, placement: Placement, w: int) -> bool:
+def _has_durable_sources(partition: Partition, placement: Placement, w: int, *, own_copies: int = 0) -> bool:
     """Count a source even if this node skipped some of its records, or if it lost its last writes in a power cut."""
-    sources = sum(
+    sources = own_copies + sum(
         each.source_was_settled or each.source_was_durable for each in completed_transfers(partition, placement)
     )
     return sources >= _sources_needed(partition, placement, w)
