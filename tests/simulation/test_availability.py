@@ -6,6 +6,7 @@ from random import Random
 import pytest
 from support.scenarios import all_own, cluster
 
+from zdynamo.core.transfer import missing_owners
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
 from zdynamo.simulation.availability.quorums import has_quorum
@@ -134,6 +135,28 @@ def test_every_kind_of_run_checks_availability(kind):
 
     assert result.violations == []
     assert result.coverage["available puts"] > 0
+
+
+def result_with_waiting_survivors():
+    results = (run(plan(seed, "stays-down")) for seed in range(1, 20))
+    return next(each for each in results if each.coverage["runs with a node that stays down after a power cut"])
+
+
+@pytest.mark.slow
+def test_the_survivors_of_a_power_cut_are_checked_with_every_kind_of_call():
+    result = result_with_waiting_survivors()
+
+    assert result.violations == []
+    assert {f"available {call}" for call in CALLS if call != "watches"} <= result.coverage.keys()
+
+
+@pytest.mark.slow
+def test_survivors_that_wait_longer_than_promised_are_a_violation(monkeypatch):
+    monkeypatch.setattr(missing_owners, "WAIT_MS", 90_000)
+
+    violations = result_with_waiting_survivors().violations
+
+    assert {each.promise for each in violations} == {"availability"}
 
 
 @pytest.mark.slow

@@ -20,6 +20,7 @@ from zdynamo.protocol.cluster import FIRST
 from zdynamo.protocol.levels import BUCKETS_LEVEL, GROUPS_LEVEL, NEWEST
 from zdynamo.simulation.availability.cost import costs_like_new
 from zdynamo.simulation.availability.phase import PREPARED_MS, AvailabilityPhase
+from zdynamo.simulation.availability.survivors import STAYS_DOWN, SurvivorsPhase
 from zdynamo.simulation.backups import SimulatedBackup
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -34,12 +35,12 @@ from zdynamo.simulation.faults.lasting import LASTING_KINDS
 from zdynamo.simulation.faults.members import FAILED_JOINS
 from zdynamo.simulation.faults.schedule import FaultKind, FaultRecord, FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.sites import LASTING_SITE_KINDS, SITE_KINDS, place_in_sites
-from zdynamo.simulation.faults.votes import VOTE_KINDS
+from zdynamo.simulation.faults.votes import LOST_MAJORITY, VOTE_KINDS
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.simulation.upgrades import SimulatedUpgrade
 
 SHORT_KINDS = KINDS | VOTE_KINDS  # The faults during the workload.
-ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LASTING_KINDS
+ALL_KINDS = SHORT_KINDS | SITE_KINDS | {MINORITY_CLOCKS: minority_clocks} | LASTING_KINDS | {STAYS_DOWN: KINDS["kill"]}
 SITE_FAULTS = {*SITE_KINDS, *LASTING_SITE_KINDS}
 KINDS_RATIO = 0.35  # The probability of each fault, in the runs that use only a subset.
 SITES_RATIO = 0.35  # The share of runs with sites, if the plan has both site faults and others.
@@ -93,6 +94,7 @@ class Run(ABC):
     pace: float = 1  # Scales the duration of the steps of the upgrade and the backup.
     oldest_level = BUCKETS_LEVEL  # The lowest feature level that supports the workload.
     availability_ratio: float = 1  # The share of runs with short faults that also get a lasting one.
+    stays_down_ratio = 0.3  # The share of runs with all faults that keep a node down, if their set-up allows it.
     failed_join_ratio = 0.5  # The share of runs whose faults begin with an additional join that fails.
     durability = "always"  # The `storage.durability` of every node.
 
@@ -114,6 +116,7 @@ class Run(ABC):
         _time_fsyncs(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
         self._failed_join = self._plan_failed_join()
+        self._survivors: SurvivorsPhase | None = None
 
     def _plan_failed_join(self) -> str:
         """Return the failed join with which this seed's faults begin, or "". Such a run rolls back transfers early."""
@@ -148,7 +151,7 @@ class Run(ABC):
         """Run all phases and return the result. An exception is reported as a `no-crash` violation."""
         simulation = self.simulation
         with self._reporting_errors():
-            if self.form() and self.exercise() and self._finish_upgrade_and_backup():
+            if self.form() and self._prepare_survivors() and self.exercise() and self._finish_upgrade_and_backup():
                 self._check_availability()
             self.violations += [*self.check(), *self._late_detections(), *cluster_invariants.trees_match(simulation)]
             self.violations += self._zones.violations if self._zones else []
@@ -216,6 +219,31 @@ class Run(ABC):
         self.faults.begin(for_ms)
         self.upgrade.begin(for_ms)
         self.backup.begin_after(for_ms // 3)
+
+    def _prepare_survivors(self) -> bool:
+        """Store the keys of the probes, if this run will keep a node down. Return False after a violation."""
+        random = Random(f"survivors of {self.plan.seed}")
+        ratio = self.stays_down_ratio if self.plan.faults == tuple(ALL_KINDS) else float(STAYS_DOWN in self.plan.faults)
+        limits = self.simulation.limits
+        usual = NodeLimits()
+        # [exemption: low-limits]
+        may_refuse = limits.requests_max < usual.requests_max or limits.hint_count_max < usual.hint_count_max
+        if random.random() >= ratio or may_refuse or self.simulation.bootstrap_level.active < BUCKETS_LEVEL:
+            return True
+        self._survivors = SurvivorsPhase(self.faults, random, self._until)
+        return self._survivors.prepare()
+
+    def _end_faults(self) -> None:
+        """End the faults. In some runs, one node then stays down until the others have been checked."""
+        self.faults.end_all()
+        if self._survivors and not self._has_lost_majority:  # [exemption: lost-majority]
+            self._survivors.keep_one_down()
+            self.violations += self._survivors.violations
+            self.coverage.update(self._survivors.counts)
+
+    @property
+    def _has_lost_majority(self) -> bool:
+        return any(fault.name == LOST_MAJORITY for fault in self.faults.log)
 
     def _finish_upgrade_and_backup(self) -> bool:
         if not self._until([self.upgrade.finished, self.backup.finished], CONVERGENCE_MS):

@@ -36,7 +36,7 @@ FAULTS = (  # Mirrors `zdynamo.simulation.faults`, to avoid importing the simula
     "stall-accept, vote-and-lose-disk, blackout, stalled-blackout, lost-majority, "
     "site-outage, site-isolate, site-loss, reprioritize, minority-clocks, "
     "long-kill, long-pause, long-isolate, long-one-way, long-halves, long-bridge, slow-node, slow-sync, power-cut-all, "
-    "long-site-outage, long-site-isolate"
+    "long-site-outage, long-site-isolate, stays-down"
 )
 RUN_KINDS = ("eventual", "linearizable", "convergent", "drops", "sequential", "latency", "accidents")
 PERCENTILES = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999, "max": 1}

@@ -69,12 +69,14 @@ class AvailabilityPhase:
         self._required = Scripts(simulation)  # The calls that must succeed.
         self._optional = Scripts(simulation)
         self._restarting_until_ms = 0  # After a power cut of all machines.
+        self._without_data: set[str] = set()  # These nodes have lost their disks, and count towards no quorum.
         self._clients: dict[str, LocatedClient] = {}  # By description.
         self._operator = LocatedClient(simulation, random, tuple(sorted(simulation.disks)))
 
     def run(self, kinds: list[str]) -> None:
         """Inject lasting faults of the given kinds, check the calls, and end the faults."""
-        if self._prepare():
+        self._connect()
+        if self.prepare():
             watcher = self._random.choice(list(self._clients))
             history = WatchHistory(name="probe", bucket=EXACT, key=WATCHED, is_prefix=self._random.random() < 0.5)
             consumer = Consumer(
@@ -85,12 +87,15 @@ class AvailabilityPhase:
                     break
             self.violations += consumer.check()
             consumer.close()
+        self._close()
+
+    def _close(self) -> None:
         self._optional.abandon()
         for client in (self._operator, *self._clients.values()):
             client.close()
 
-    def _prepare(self) -> bool:
-        """Create the buckets, store the keys on all owners' disks, and connect the clients."""
+    def prepare(self) -> bool:
+        """Create the buckets, and store the keys on all owners' disks. Return True if that succeeds."""
         simulation, stored = self._simulation, encode_value(VALUE)
 
         def steps() -> Steps:
@@ -101,7 +106,6 @@ class AvailabilityPhase:
                 self._required.start(until_answered(make_put(key, stored, EXACT)), self._operator)
 
         self._required.start(steps(), self._operator)
-        self._connect()
         if not self._until([self._required.finished], PREPARED_MS) or not self._is_healthy():
             return False
         for disk in simulation.disks.values():
@@ -118,7 +122,8 @@ class AvailabilityPhase:
         places = {"a client of all nodes": ("", names), f"a client of only {', '.join(some)}": ("", some)}
         places |= {f"a client beside {name}": (name, names) for name in random.sample(names, 2)}
         for description, (beside, reached) in places.items():
-            seeds = random.choice((reached, [beside or random.choice(reached)]))
+            first = beside or random.choice(reached)
+            seeds = random.choice((reached, [first])) if first in self._simulation.nodes else reached
             client = self._clients[description] = LocatedClient(self._simulation, random, tuple(seeds), beside)
             client.unreachable.update({*names} - {*reached})
             self._required.start(until_answered(make_get(b"absent", PLAIN)), client)  # It learns the other addresses.
@@ -165,7 +170,9 @@ class AvailabilityPhase:
         partition = partition_of(probe.bucket.encode(), probe.key, simulation.partitions)
         owners = cluster_invariants.owners_by_partition(simulation)[partition]
         reached = filter(client.reaches, sorted(simulation.nodes))
-        coordinators = [name for name in reached if has_quorum(simulation, name, owners, probe.quorum)]
+        coordinators = [
+            name for name in reached if has_quorum(simulation, name, owners, probe.quorum, without=self._without_data)
+        ]
         if simulation.time_ms < self._restarting_until_ms:  # [exemption: power-returns]
             coordinators = []
         if coordinators:

@@ -86,7 +86,7 @@ class Probes:
     def __init__(self, simulation: Simulation, random: Random) -> None:
         self._simulation = simulation
         self._random = random
-        self._numbers = count()
+        self._numbers = count(simulation.time_ms)  # An earlier phase of the run has used lower numbers.
         self.kinds: dict[str, Callable[[], Probe]] = {
             "gets": partial(self._get, PLAIN, "read"),
             "gets of absent keys": self._get_absent,

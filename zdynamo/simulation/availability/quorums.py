@@ -1,5 +1,6 @@
 """Which calls can succeed now. This follows from the machines, links and layouts, never from a failure detector."""
 
+from collections.abc import Set
 from typing import Literal
 
 from zdynamo.simulation.simulator import CLIENT, Simulation
@@ -9,9 +10,19 @@ Quorum = Literal["write", "read", "absence", "update", "majority"]
 DELAY_MS_MAX = 200  # Each way. Over a slower link, the round trips of one call may not fit within its deadline.
 
 
-def has_quorum(simulation: Simulation, coordinator: str, owners: tuple[str, ...], quorum: Quorum) -> bool:
-    """Return True if a node can reach the replicas that a call on a partition with these owners needs."""
-    responsive = _responsive(simulation)  # [exemption: slow-quorum]
+def has_quorum(
+    simulation: Simulation,
+    coordinator: str,
+    owners: tuple[str, ...],
+    quorum: Quorum,
+    *,
+    without: Set[str] = frozenset(),
+) -> bool:
+    """Return True if a node can reach the replicas that a call on a partition with these owners needs.
+
+    The nodes in `without` do not count.
+    """
+    responsive = _responsive(simulation) - without  # [exemption: slow-quorum]
 
     def reached_by(name: str) -> set[str]:
         return {other for other in responsive if name in responsive and simulation.network.connects(name, other)}

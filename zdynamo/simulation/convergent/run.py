@@ -18,6 +18,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import ClientAnswer, Done
 from zdynamo.protocol.peer import PeerMessage, StoreReplica, StoreReplicas
+from zdynamo.simulation.availability import probes
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -153,7 +154,7 @@ class ConvergentRun(Run):
         for place in RENEWED:
             self._scripts.start(self._renew(place, random.randrange(for_ms // 2)), self._driver)
         self._write("c", for_ms, think_ms=random.choice((300, 500)))
-        self.faults.end_all()
+        self._end_faults()
         return not self.violations and self._converge()
 
     def work_again(self) -> bool:
@@ -432,7 +433,8 @@ def _replicas_agree(simulation: Simulation) -> Iterator[Violation]:
 def _no_records(simulation: Simulation) -> Iterator[Violation]:
     for name in sorted(simulation.disks):
         for key, _ in records(simulation, name):
-            yield Violation("reaping", f"{name} still stores a record of an emptied key", place_of(key))
+            if place_of(key)[0] not in (probes.PLAIN, probes.EXACT, probes.COUNTED):
+                yield Violation("reaping", f"{name} still stores a record of an emptied key", place_of(key))
 
 
 CONVERGED: list[Audit] = [  # Without `all_own`: with so few partitions, a member may own none.

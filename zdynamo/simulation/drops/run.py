@@ -109,7 +109,7 @@ class DropRun(Run):
             self.simulation.frame_filters.append(partial(self._straggle_ms, self._fork()))
         self._begin_faults(for_ms)
         self._run_for(for_ms)
-        self.faults.end_all()
+        self._end_faults()
         if not self._until([self._scripts.finished, *CONVERGED], CONVERGENCE_MS) or self.violations:
             return False
         self._final_ms = self.simulation.time_ms

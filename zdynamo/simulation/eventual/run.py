@@ -123,7 +123,7 @@ class RandomRun(Run):
         self._reachability.record(self.workload.clients, for_ms)
         self._begin_faults(for_ms)
         self._run_for(for_ms)
-        self.faults.end_all()
+        self._end_faults()
         if self.workload.plan.bursts:
             self._count_shortcuts()
         deadline_ms = max(self.workload.plan.deadlines_ms)

@@ -34,7 +34,7 @@ def _choose_site(faults: FaultSchedule) -> tuple[str, list[str]]:
     return zone, [name for name in names if simulation.zone_of(name) == zone]
 
 
-def _take_down(faults: FaultSchedule, names: list[str]) -> None:
+def take_down(faults: FaultSchedule, names: list[str]) -> None:
     """Make machines vanish without closing their connections. Their disks keep every commit."""
     simulation = faults.simulation
     faults.claim(*names)
@@ -47,7 +47,7 @@ def _take_down(faults: FaultSchedule, names: list[str]) -> None:
 
 def _outage(faults: FaultSchedule) -> ActiveFault:
     zone, names = _choose_site(faults)
-    _take_down(faults, names)
+    take_down(faults, names)
     return ActiveFault(f"{zone}: {', '.join(names)}", faults.span(500, 8_000), partial(faults.up_all, names))
 
 
@@ -62,7 +62,7 @@ def _destroy(faults: FaultSchedule) -> ActiveFault:
     faults.claim(JOINING)
     if not _may_destroy(faults, zone, names):
         raise FaultSkipped
-    _take_down(faults, names)
+    take_down(faults, names)
     for name in names:
         faults.lose(name)
         faults.simulation.disks[name] = faults.simulation.make_disk(name)

@@ -35,7 +35,7 @@ from zdynamo.simulation.faults.clocks import (
 )
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule, FaultSkipped
-from zdynamo.simulation.faults.votes import LOST_MAJORITY, STALLED_BLACKOUT, STALLED_BLACKOUT_MS
+from zdynamo.simulation.faults.votes import STALLED_BLACKOUT, STALLED_BLACKOUT_MS
 from zdynamo.simulation.linearizable.administrator import Administrator
 from zdynamo.simulation.linearizable.workload import BUCKET, BUNDLED, READ_HEAVY, LinearizablePlan, LinearizableWorkload
 from zdynamo.simulation.run_base import (
@@ -171,7 +171,7 @@ class LinearizableRun(Run):
             put = self.administrator.put_in_raced_bucket(race_ms + random.randint(-20, 40))
             workload.start(put, workload.connect(cluster, is_faulty=True), "racer")
         self._run_for(for_ms)
-        self.faults.end_all()
+        self._end_faults()
         if self.is_bundled:
             self.coverage.update({f"bundled workload, ballots {how}": n for how, n in self.observer.ballots.items()})
         return self._until([self.workload.scripts.finished], CONVERGENCE_MS) and not self.violations
@@ -256,10 +256,6 @@ class LinearizableRun(Run):
         self.simulation.on_answer, self.simulation.on_message = self.observer.on_answer, self.observer.on_message
         self.workload.on_outcome = self.observer.on_outcome
         return cluster
-
-    @property
-    def _has_lost_majority(self) -> bool:
-        return any(fault.name == LOST_MAJORITY for fault in self.faults.log)
 
     def _check_always(self) -> None:
         self.observer.check_majorities()
