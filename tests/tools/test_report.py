@@ -121,6 +121,10 @@ def test_the_summary_quotes_the_tables_including_their_errors(tmp_path, peers_js
     assert f"three nodes of zdynamo {__version__}," in opening
 
 
+def test_the_summary_names_releases_in_numeric_order():
+    assert "0.9.0 or 0.10.0" in summary.describe({"peers": "0.10.0", "watch": "0.9.0"})
+
+
 def test_the_published_summary_has_every_row():
     page = (report.Options().folder / "benchmarks.md").read_text()
 

@@ -35,7 +35,11 @@ ROWS: list[tuple[str, str, str, tuple[Position, Position]]] = [
 def describe(versions: Mapping[str, str]) -> str:
     """Return the text above the summary, given the version that each section measured."""
     quoted = {versions[name] for _, _, name, _ in ROWS if name in versions}
-    return DESCRIPTION.format(versions=" or ".join(sorted(quoted)))
+    return DESCRIPTION.format(versions=" or ".join(sorted(quoted, key=_version_numbers)))
+
+
+def _version_numbers(version: str) -> list[int]:
+    return [int(part) for part in version.split(".") if part.isdigit()]
 
 
 def summarize(rendered: Mapping[str, Sequence[str]]) -> Iterator[list[str]]:
