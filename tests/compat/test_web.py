@@ -15,15 +15,17 @@ from subprocess import PIPE, Popen
 import pytest
 import starsessions
 from django.core.cache import CacheHandler
-from harness.releases import build_release
+from harness.releases import COMMITS, PREVIOUS, build_release
 from support.ipc_cluster import ipc_cluster
 from support.secured import token
+from support.selection import split
 from support.websites import DjangoSite, FlaskSite, StarletteSite
 
 from zdynamo.web import bucket
 
 pytestmark = pytest.mark.slow
 
+WEB_RELEASES = list(COMMITS)[list(COMMITS).index("0.8") :]
 BUCKETS = {name: {"consistency": "linearizable"} for name in ("web-sessions", "web-cache", "other")}
 COOKIE = "0123456789abcdef0123456789abcdef"
 # The key and value of the session {"user": "eve"} with that cookie.
@@ -154,15 +156,15 @@ def test_the_nodes_come_from_the_location_an_option_or_the_environment(cluster, 
             client.close()
 
 
-@pytest.fixture
-def old_worker(cluster):
-    """Return a function that calls a site or the cache in a process with release 0.8."""
+@pytest.fixture(params=split(WEB_RELEASES, every_change=[PREVIOUS]))
+def old_worker(request, cluster):
+    """Return a function that calls a site or the cache in a process with an earlier release."""
 
     def call(target, method, *arguments, **keywords):
         print(json.dumps([target, method, arguments, keywords]), file=worker.stdin, flush=True)
         return json.loads(worker.stdout.readline())
 
-    source = build_release("0.8").source  # The release's own environment has no web frameworks.
+    source = build_release(request.param).source  # The release's own environment has no web frameworks.
     tests = Path(__file__).parents[1]
     command = [sys.executable, tests / "compat/web_worker.py", cluster.address("a")]
     environment = os.environ | {"PYTHONPATH": f"{source}{os.pathsep}{tests}"}
