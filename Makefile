@@ -7,6 +7,7 @@ PYTHON ?= $(or $(call find_python,<= 14),$(call find_python,))
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST := $(BIN)/pytest --dist worksteal
+INSTALL := $(BIN)/python -I tools/install.py $(VENV)
 RUNTIME_INSTALLED := $(VENV)/.runtime-installed
 TEST_INSTALLED := $(VENV)/.test-installed
 INSTALLED := $(VENV)/.installed
@@ -17,7 +18,7 @@ ROCKSDB_REMEDY := install Python 3.11 to 3.14 for x86-64 or ARM64, run 'make cle
 
 unexport PYTHONDONTWRITEBYTECODE  # Tests start hundreds of processes, which must not each recompile every module.
 
-.PHONY: run lab shop test test-slow test-release test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture snapshots clean
+.PHONY: run venv lab shop test test-slow test-release test-all test-deploy soak chaos lint bench counts docs serve-docs options metrics protocol reference learn picture snapshots clean reinstall
 
 # The cluster is in zdynamo-data/, unless data/ already has one. ARGS are options of `zdynamo local`.
 # Example: make run ARGS='--nodes 5 --redis-port 6380'
@@ -26,6 +27,9 @@ CHOSEN_STORAGE = $(filter --memory --data --data=%,$(ARGS))
 run: $(RUNTIME_INSTALLED)
 	@test -n "$(HAS_ROCKSDB)$(CHOSEN_STORAGE)" || echo "WARNING: nothing persists. The nodes run in memory, because this Python has no RocksDB. To store data on disk, $(ROCKSDB_REMEDY)." >&2
 	$(BIN)/zdynamo local $(strip $(if $(CHOSEN_STORAGE),,$(DEFAULT_STORAGE)) $(ARGS))
+
+# Install the checkout into .venv, as every other target does first.
+venv: $(RUNTIME_INSTALLED)
 
 # Create the starter of docs/lab/index.md, or check it up to its first failing step.
 FILE := docs/lab/mine.py
@@ -125,28 +129,30 @@ snapshots: $(INSTALLED)
 clean:
 	rm -rf $(VENV) site .pytest_cache .mypy_cache .ruff_cache .hypothesis
 
-$(RUNTIME_INSTALLED): pyproject.toml constraints.txt
+# Install again if the environment has moved, has lost a package, or imports a copy of the source.
+$(RUNTIME_INSTALLED): pyproject.toml constraints.txt $(shell $(INSTALL) --check >/dev/null 2>&1 || echo reinstall)
 	@test -n "$(PYTHON)" || { echo "zdynamo needs Python 3.11 or later: install it, or run make PYTHON=/path/to/python" >&2; exit 1; }
-	@echo "installing into $(VENV) with $(PYTHON)"
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e .
+	@find -L $(BIN)/python* -prune -type l -exec rm {} + 2>/dev/null || true  # Links to a Python that was removed.
+	@test -x $(BIN)/python || $(PYTHON) -m venv --without-pip $(VENV)
+	@echo "installing into $(VENV) with $$($(BIN)/python --version)"
+	@$(INSTALL) .
 	@touch $@
 
 $(TEST_INSTALLED): $(RUNTIME_INSTALLED)
 	@test -n "$(HAS_ROCKSDB)" || { echo "the tests need RocksDB, which this Python lacks: $(ROCKSDB_REMEDY)" >&2; exit 1; }
 	@echo "installing the test runner into $(VENV)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[test]'
+	@$(INSTALL) '.[test]'
 	@$(BIN)/pytest --collect-only >/dev/null || true  # Compile the tests once, and not in every worker.
 	@touch $@
 
 $(INSTALLED): $(RUNTIME_INSTALLED)
 	@echo "installing development tools into $(VENV)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[dev]'
+	@$(INSTALL) '.[dev]'
 	@touch $@
 
 $(DOCS_INSTALLED): $(RUNTIME_INSTALLED)
 	@echo "installing MkDocs into $(VENV)"
-	@$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[docs]'
+	@$(INSTALL) '.[docs]'
 	@touch $@
 
 $(NODE_INSTALLED): tests/redis_gateway/guide/package.json tests/redis_gateway/guide/package-lock.json | $(RUNTIME_INSTALLED)
