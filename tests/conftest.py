@@ -16,6 +16,7 @@ from hypothesis.internal.entropy import deterministic_PRNG
 from zmq.utils.garbage import GarbageCollectorThread
 
 from zdynamo.client.io.recovery import IO_FAILED
+from zdynamo.devtools.local_cluster import clear_exported_settings
 from zdynamo.system.machine import BOOT_TIME, DARWIN_BIRTH, LINUX_BIRTH
 
 QUICK = "not slow"
@@ -30,6 +31,8 @@ FIRST_SEEDS = 1  # Tests parametrized with later seeds are marked slow.
 THREAD_EXIT_S = 10  # A thread may still be exiting after it has signalled its result to a test.
 
 started_programs: list[str] = []  # Since the setup of the current test began.
+
+clear_exported_settings()  # Before any test module reads the environment.
 
 settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("seeded", settings.get_profile("random"), derandomize=True)

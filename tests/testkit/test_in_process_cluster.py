@@ -196,3 +196,11 @@ def test_an_asyncio_client_of_a_loop_that_has_ended_is_closed_with_the_cluster(
 
     with pytest.raises(RequestError, match="the client is closed"):
         asyncio.run(db.get("k"))
+
+
+def test_the_clients_of_the_test_kit_ignore_an_exported_token(zdynamo_cluster, zdynamo_simulation, monkeypatch):
+    monkeypatch.setenv("ZDYNAMO_TOKEN", "not-a-token")
+
+    for db in zdynamo_cluster.client(), zdynamo_simulation.client():
+        db.put("key", 1)
+        assert db.get("key").value == 1

@@ -7,7 +7,7 @@ from harness.cluster import kill, run_folder, running_cluster
 from playwright.sync_api import Page
 
 from zdynamo import Client
-from zdynamo.devtools.local_cluster import HOST
+from zdynamo.devtools.local_cluster import HOST, clear_exported_settings
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 WIDTH, HEIGHT = 1280, 800
@@ -60,6 +60,7 @@ def draw_dashboard(page: Page, folder: Path) -> None:
 
 
 def main() -> None:
+    clear_exported_settings()
     with browser_page(WIDTH, HEIGHT) as page, run_folder("pictures") as folder:
         draw_playground(page)
         draw_dashboard(page, folder)

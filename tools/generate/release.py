@@ -14,6 +14,8 @@ from generate import golden_data, wire
 from generate.snapshots import COMPAT, interface_path, protected_facts
 from harness.releases import COMMITS, PREVIOUS, ROOT, Release, build_release
 
+from zdynamo.devtools.local_cluster import clear_exported_settings
+
 
 def record_interface(release: Release) -> None:
     command = (release.python, ROOT / "tools" / "generate" / "interface.py", "--source", release.source)
@@ -39,6 +41,7 @@ def new_lines(lines: Iterable[str], known: set[str]) -> str:
 def main() -> None:
     if golden_data.path_of(PREVIOUS).exists():
         sys.exit(f"release {PREVIOUS} is already recorded: add the new one to COMMITS in tools/harness/releases.py")
+    clear_exported_settings()
     release = build_release(PREVIOUS)
     record_interface(release)
     record_typed_values(release)

@@ -7,6 +7,8 @@ A tool is a module with a docstring, which is its help text, and three names:
 - `run(options)`, which returns a result. With --json, the runner prints the result's fields and properties.
 - `show(result)`, which prints the result in human-readable form.
 
+A tool does not see the user's `ZDYNAMO_*` variables, unless its option `node` names a running cluster.
+
 The exit status is 1 if the run fails or the result's `holds` is false, 2 for invalid usage, and 130 after an interrupt.
 A result can override the status with an `exit_status` attribute.
 """
@@ -69,9 +71,14 @@ def run_tool(
     doc: str | None, kind: type[OptionsT], run: Callable[[OptionsT], ResultT], show: Callable[[ResultT], None]
 ) -> int:
     """Parse the command line, run the tool, print its result and return the exit status."""
+    # Workers import this module with earlier releases, which lack the function.
+    from zdynamo.devtools.local_cluster import clear_exported_settings
+
     end_as_interrupted()
     try:
         options, as_json = parse_options(kind, sys.argv[1:], doc)
+        if not getattr(options, "node", None):
+            clear_exported_settings()
         result = run(options)
     except ZdynamoError as error:
         note(str(error))

@@ -261,6 +261,16 @@ class LocalCluster:
         return False
 
 
+def clear_exported_settings() -> None:
+    """Remove the user's `ZDYNAMO_*` variables from this process, before it starts a temporary cluster.
+
+    They describe another cluster. With its seeds, for example, the temporary nodes would contact it.
+    """
+    for name in list(os.environ):
+        if name.startswith("ZDYNAMO_"):
+            del os.environ[name]
+
+
 def check_ports(slots: Sequence[int], port: int, redis_port: int = 0) -> None:
     """Check that the cluster's ports are free. Otherwise another cluster's responses could be mistaken for its own.
 

@@ -5,6 +5,7 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import zmq
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 WITHIN_S = 10.0  # Default timeout of the `wait_until_*` methods.
 POLL_S = 0.01  # Polling interval.
 RELEASE_S = 5.0  # Time allowed for ZeroMQ to release a closed socket's addresses.
+NO_TOKEN = ""  # Overrides ZDYNAMO_TOKEN, which belongs to another cluster.
 NO_NODE = "this cluster has no node {}: its nodes are {}"
 
 
@@ -92,13 +94,13 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     def client(self, *names: str, deadline_ms: int = 5_000) -> Client:
         """Return a client that bootstraps from the named nodes, or from all. It is closed with the cluster."""
-        client = Client(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context)
+        client = Client(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context, token=NO_TOKEN)
         self._clients.append(client)
         return client
 
     def async_client(self, *names: str, deadline_ms: int = 5_000) -> AsyncClient:
         """Return an asyncio client. See `client`."""
-        client = AsyncClient(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context)
+        client = AsyncClient(*self._addresses_of(names), deadline_ms=deadline_ms, context=self.context, token=NO_TOKEN)
         self._clients.append(client)
         return client
 
@@ -110,8 +112,8 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         from zdynamo.client.io.loop import LoopClient
         from zdynamo.testkit.redis_gateway import redis_gateway
 
-        addresses = self.addresses
-        return self._gateways.enter_context(redis_gateway(lambda: LoopClient(*addresses, context=self.context)))
+        open_client = partial(LoopClient, *self.addresses, context=self.context, token=NO_TOKEN)
+        return self._gateways.enter_context(redis_gateway(open_client))
 
     def stop(self, name: str) -> None:
         """Stop a node gracefully, like SIGTERM. Use `wait_until_down` to wait until its peers notice."""

@@ -85,7 +85,7 @@ class VirtualClient(Client):
         deadline_ms: int,
         via: str = "",
     ) -> None:
-        super().__init__(NOWHERE, deadline_ms=deadline_ms)
+        super().__init__(NOWHERE, deadline_ms=deadline_ms, token="")  # ZDYNAMO_TOKEN belongs to another cluster.
         self._simulation = simulation
         routes = partial(PinnedRoutes, name=via) if via else Routes
         self._virtual_driver = VirtualDriver(simulation, names, random=random, beside=beside, routes=routes)

@@ -57,7 +57,8 @@ def bench(
 ) -> None:
     """Measure put and get throughput and latency.
 
-    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards.
+    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards. Otherwise, it ignores
+    the ZDYNAMO_* variables.
 
     Example: zdynamo bench --node 127.0.0.1:7400 --in-flight 64,256
     """
@@ -125,11 +126,9 @@ def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
         yield given
         return
     refuse_on_windows("bench without --node")
-    from zdynamo.devtools.local_cluster import LocalCluster, free_ports
-    from zdynamo.security.keys import PLAIN
-    from zdynamo.security.tokens import VARIABLE
+    from zdynamo.devtools.local_cluster import LocalCluster, clear_exported_settings, free_ports
 
-    os.environ[VARIABLE] = PLAIN  # Ignore any token for another cluster.
+    clear_exported_settings()
     memory, port = storage == "memory", free_ports(NODES)
     with (
         tempfile.TemporaryDirectory(prefix="zdynamo-bench-") as folder,
