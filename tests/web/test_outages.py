@@ -13,7 +13,6 @@ from zdynamo.errors import RequestError
 from zdynamo.protocol.client import Absent, Found, Mutate, Mutated
 from zdynamo.testkit import simulate
 from zdynamo.web.bucket import Bucket
-from zdynamo.web.outages import QUIET_MS
 
 KEYS = [b"%d" % number for number in range(12)]
 slow = pytest.mark.slow
@@ -105,7 +104,7 @@ def test_an_idle_worker_remembers_an_outage_and_other_calls_still_wait():
     put(bucket)
     sim.kill("a")
     put(bucket)
-    sim.run(2 * QUIET_MS)
+    sim.run(10 * bucket.deadline_ms)
 
     assert failure_ms(sim, bucket) <= 10
     assert failure_ms(sim, store(bucket.client, deadline_ms=800)) >= 800
@@ -116,16 +115,38 @@ def test_an_idle_worker_remembers_an_outage_and_other_calls_still_wait():
 
 
 @slow
-def test_an_outage_ends_after_a_success_and_a_time_without_failures():
+@pytest.mark.parametrize("deadline_ms", [2_000, 20_000])
+def test_an_outage_ends_after_a_success_and_one_deadline_without_failures(deadline_ms):
     sim = cluster(nodes=1, partitions=1)
-    bucket = store(sim.client())
+    bucket = store(sim.client(), deadline_ms=deadline_ms)
     inject(sim, "little", "a")
     put(bucket)
 
-    for quiet_ms, waits in (QUIET_MS // 2, False), (QUIET_MS, True):
+    for quiet_ms, waits in (deadline_ms // 2, False), (deadline_ms, True):
         assert isinstance(bucket.client._run(bucket.send(bucket.make_get(b"k"))), Absent)
         sim.run(quiet_ms)
-        assert (failure_ms(sim, bucket) > 4_000) == waits
+        assert (failure_ms(sim, bucket) > 0.8 * deadline_ms) == waits
+
+
+@slow
+def test_short_stalls_fail_no_request_after_a_long_one():
+    def count_failures(stall_ms):
+        end_ms = sim.time_ms + stall_ms + 7_000
+        for name in "ab":
+            sim.pause(name)
+            sim.simulation.at(sim.time_ms + stall_ms, sim.resume, name)
+        failures = 0
+        while sim.time_ms < end_ms:
+            failures += not isinstance(put(bucket), Mutated)
+            sim.run(200)
+        return failures
+
+    sim = cluster()
+    bucket = store(sim.client())
+    put(bucket)
+
+    assert count_failures(stall_ms=6_000) > 0
+    assert [count_failures(stall_ms=3_000) for _ in range(3)] == [0, 0, 0]
 
 
 @slow

@@ -72,7 +72,7 @@ FORCE_FAIL_FAST = """
 from zdynamo.web.outages import Outage
 
 assert callable(Outage.is_active)  # After a rename, the assignment would have no effect.
-Outage.is_active = lambda self, now_ms: True
+Outage.is_active = lambda self, now_ms, deadline_ms: True
 """
 
 

@@ -16,9 +16,6 @@ from zdynamo.client.engine.calls import T
 from zdynamo.client.engine.health import NEVER_MS
 from zdynamo.client.engine.outcomes import is_unavailable
 
-# An outage may affect only some keys, or only writes. Successes therefore end it only after this long without failures.
-QUIET_MS = 30_000
-
 # By client and deadline. The failure of a cache with a short deadline must not shorten the wait of the sessions.
 _outages: WeakKeyDictionary[BaseClient, dict[int, "Outage"]] = WeakKeyDictionary()
 
@@ -29,8 +26,9 @@ class Outage:
     _failed_at_ms = NEVER_MS
     _is_failing = False  # The latest request failed. An idle worker thus remembers an outage for any length of time.
 
-    def is_active(self, now_ms: int) -> bool:
-        return self._is_failing or now_ms - self._failed_at_ms < QUIET_MS
+    def is_active(self, now_ms: int, deadline_ms: int) -> bool:
+        """An outage may affect only some keys, or only writes, so a success ends it only a deadline after a failure."""
+        return self._is_failing or now_ms - self._failed_at_ms < deadline_ms
 
     def record(self, now_ms: Callable[[], int], read: Callable[[Any], T], outcome: Any) -> T:
         """Record the outcome of a call or batch, and pass it on to `read`."""
@@ -55,6 +53,6 @@ def wait_once(client: BaseClient, deadline_ms: int, steps: StepsTo[T]) -> StepsT
         is_for_one_node = getattr(step, "only_at", "")  # The failure of one node is no outage.
         if not (isinstance(step, Pause) or is_for_one_node):
             now_ms = client._now_ms()
-            step.fails_fast_at_ms = now_ms if outage.is_active(now_ms) else now_ms + deadline_ms
+            step.fails_fast_at_ms = now_ms if outage.is_active(now_ms, deadline_ms) else now_ms + deadline_ms
             step.read = partial(outage.record, client._now_ms, step.read)
         result = yield step
