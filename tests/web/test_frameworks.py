@@ -5,6 +5,7 @@ import json
 import pickle
 import time
 from datetime import timedelta
+from decimal import Decimal
 
 import msgspec
 import pytest
@@ -255,6 +256,19 @@ def test_starlette_expires_a_session_that_is_not_rolling(cluster, db, lifetime_s
     site.write(cookie, user=8)
 
     assert stored(db).expires_ms / 1000 - time.time() == pytest.approx(ttl_s, rel=0.1)
+
+
+@pytest.mark.parametrize("lifetime_s", [None, "9000", Decimal(9_000)])
+@pytest.mark.parametrize("change", [{}, {"cart": 1}])
+def test_a_lifetime_can_be_none_text_or_any_number(cluster, db, lifetime_s, change):
+    with override_settings(SESSION_EXPIRE_AT_BROWSER_CLOSE=True):
+        for site in DjangoSite(cluster, lifetime_s=lifetime_s), StarletteSite(cluster, lifetime_s=0, gc_ttl=lifetime_s):
+            cookie = site.write(user=7).cookie
+
+            assert site.write(cookie, **change).errors == []
+            assert site.read(cookie) == {"user": 7} | change
+            assert bool(stored(db).expires_ms) == (lifetime_s is not None)
+            site.log_out(cookie)
 
 
 def test_starlette_accepts_gc_ttl_as_text(cluster, db):

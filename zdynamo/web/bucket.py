@@ -80,7 +80,7 @@ class Bucket(Generic[C]):
 
     def make_write(self, key: bytes, *, ttl_s: Any = None, **fields: Any) -> Mutate:
         """Build a write. As in Django, a TTL of None never ends, and a TTL of zero or less has already ended."""
-        ttl_s = parse_setting("the timeout", ttl_s, parse_integer)
+        ttl_s = parse_ttl(ttl_s)
         if ttl_s is None:
             expiry = {"ttl_ms": 0}
         elif ttl_s > 0:
@@ -149,6 +149,11 @@ def parse_setting(name: str, value: Any, parse: Callable[[str], Any]) -> Any:
         return parse(value) if isinstance(value, str) else value
     except ValueError as error:
         raise ConfigError(f"{name} is {value!r}: {error}") from None
+
+
+def parse_ttl(ttl_s: Any) -> Any:
+    """Return a TTL in seconds as a number of any type, or None. Raises: ConfigError."""
+    return parse_setting("the timeout", ttl_s, parse_integer)
 
 
 def _create_command(name: str) -> str:

@@ -16,7 +16,7 @@ from zdynamo.client.api.update import StepsTo
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.protocol.client import Absent, ConditionFailed, Found, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX, version_in
-from zdynamo.web.bucket import Bucket, C
+from zdynamo.web.bucket import Bucket, C, parse_ttl
 
 UNKNOWN_VERSION = INTEGER_MAX  # No key has this version, so a write with it only reports the current one.
 SLACK_SHARE = 0.01  # A skipped save can end an idle session early by this part of its lifetime.
@@ -70,19 +70,19 @@ class Sessions(Generic[C]):
         digest = sha256(self._encode(data)).hexdigest()  # Decoding can normalize the data.
         return data, Baseline(session_id, version_in(found.context) or 0, digest, found.siblings[0].expires_ms)
 
-    def can_skip_save(self, baseline: Baseline, data: Data, ttl_s: float) -> bool:
+    def can_skip_save(self, baseline: Baseline, data: Data, ttl_s: float | str | None) -> bool:
         """Return True if a save would change no data, and hardly move the expiry in either direction.
 
         A skipped save does not notice that a concurrent login has replaced the session, so the page should not set
         its cookie.
         """
-        ttl_ms = 1000 * ttl_s
+        ttl_ms = 1000 * float(parse_ttl(ttl_s) or 0)  # Without a lifetime there is no slack, so no save is skipped.
         slack_ms = SLACK_SHARE * ttl_ms
         extension_ms = self.client._cluster_time_ms() + ttl_ms - baseline.expires_ms
         is_near = -min(slack_ms, LATE_MS_MAX) < extension_ms < min(slack_ms, EARLY_MS_MAX)
         return is_near and sha256(self._encode(data)).hexdigest() == baseline.digest
 
-    def save(self, baseline: Baseline, data: Data, ttl_s: float) -> StepsTo[Baseline | None]:
+    def save(self, baseline: Baseline, data: Data, ttl_s: float | str | None) -> StepsTo[Baseline | None]:
         """Store a session, and return its new baseline.
 
         Return None if the session has been deleted or has expired, or if it is new and its ID is in use.
