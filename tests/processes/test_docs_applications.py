@@ -10,6 +10,7 @@ from pathlib import Path
 from harness.cluster import wait_until
 from support.cli import ENVIRONMENT
 from support.local import local
+from support.web_guide import quote_guide
 
 from zdynamo.devtools.local_cluster import free_ports
 
@@ -58,6 +59,7 @@ def test_the_example_site_keeps_its_login_and_each_django_process_has_one_client
     steps = re.findall(r"^ +\$ (.*\n)(?: +(<p>.*\n))?", guide, re.MULTILINE)
     server = re.search(r"flask --app .*", guide)[0].split()
     settings = re.search(r"```python\n(.*?)```", guide, re.DOTALL)[1]
+    (log_everybody_out,) = quote_guide("Log everybody out", r"```sh\n(.*?)```")
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
     def run(*program, script):  # On stdin, so that `pgrep` does not match the script.
@@ -71,10 +73,13 @@ def test_the_example_site_keeps_its_login_and_each_django_process_has_one_client
             try:
                 wait_until(lambda: is_listening(port + 30))
                 outputs = [run("bash", "-e", script=command) for command, _ in steps]
+                run("bash", "-e", "-o", "pipefail", script=log_everybody_out)
+                logged_out = run("bash", "-e", script=steps[-1][0])
             finally:
                 site.terminate()
 
         assert len(steps) == 4
         assert outputs == [output for _, output in steps]
+        assert logged_out == "<p>Not logged in.</p>\n"
         wait_until(lambda: not is_listening(port))
         assert run(sys.executable, script=settings + COUNT_CLIENTS).split() == ["1", "1"]

@@ -2,6 +2,8 @@
 
 import asyncio
 import sys
+from contextlib import contextmanager
+from contextvars import ContextVar
 from http.cookies import SimpleCookie
 from typing import Any, NamedTuple
 
@@ -12,6 +14,7 @@ from django.conf import settings
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.handlers.exception import convert_exception_to_response
 from django.core.signals import got_request_exception
+from django.db import connection
 from django.http import HttpResponse
 from django.test import RequestFactory, override_settings
 from starlette.applications import Starlette
@@ -29,10 +32,21 @@ if not settings.configured:
     settings.configure(
         SECRET_KEY="test",
         LOGGING_CONFIG=None,
-        INSTALLED_APPS=["django.contrib.sessions"],
+        INSTALLED_APPS=["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions"],
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}},
     )
     django.setup()
+
+
+@contextmanager
+def table_for(model):
+    with connection.schema_editor() as editor:
+        editor.create_model(model)
+    try:
+        yield
+    finally:
+        with connection.schema_editor() as editor:
+            editor.delete_model(model)
 
 
 class Page(NamedTuple):
@@ -124,10 +138,11 @@ class FlaskSite(Site):
 
 class StarletteSite(Site):
     is_rolling = True
+    request = ContextVar("request")  # Pages can overlap.
 
     def page(self, cookie, view):
         async def respond(request):
-            self.request = request
+            self.request.set(request)
             await asyncio.create_task(starsessions.load_session(request))  # As behind `BaseHTTPMiddleware`.
             await asyncio.to_thread(view, request.session)
             return Response()
@@ -154,4 +169,4 @@ class StarletteSite(Site):
         return Page(messages[0]["status"], cookie_in(cookies), errors)
 
     def regenerate_id(self, session):
-        starsessions.regenerate_session_id(self.request)
+        starsessions.regenerate_session_id(self.request.get())

@@ -1,28 +1,28 @@
 """The session engine of "Move an existing site", from Redis and from a database."""
 
-import re
 from contextlib import suppress
 from decimal import Decimal
 from functools import partial
+from importlib import import_module
 from itertools import chain, count, repeat
-from pathlib import Path
 
 import pytest
 from asgiref.sync import async_to_sync
 from django.contrib.sessions.backends.base import UpdateError
 from django.contrib.sessions.backends.db import SessionStore as DatabaseStore
-from django.db import connection
 from django.test import override_settings
+from support.ipc_cluster import ipc_cluster
 from support.redis_server import redis_server
-from support.websites import BUCKETS
+from support.web_guide import quote_guide, run_pipeline
+from support.websites import BUCKETS, table_for
 
 from zdynamo.web.django import SessionStore
 
 pytestmark = [pytest.mark.slow, pytest.mark.zdynamo(partitions=2, buckets=BUCKETS)]
 
-SECTION = (Path(__file__).parents[2] / "docs/guide/applications.md").read_text().split("### Move an existing site")[1]
-MODULE = re.search(r"```python\n(.*?)```", SECTION, re.DOTALL)[1]
-PICKLE = re.search(r'SESSION_SERIALIZER = "(.*?)"', SECTION)[1]
+MOVE = "Move an existing site"
+(MODULE,) = quote_guide(MOVE, r"```python\n(.*?)```")
+(PICKLE,) = quote_guide(MOVE, r'SESSION_SERIALIZER = "(.*?)"')
 USER = {"user": "guest"}
 
 
@@ -34,12 +34,8 @@ def redis_path():
 
 @pytest.fixture
 def session_table():
-    model = DatabaseStore.get_model_class()
-    with connection.schema_editor() as editor:
-        editor.create_model(model)
-    yield
-    with connection.schema_editor() as editor:
-        editor.delete_model(model)
+    with table_for(DatabaseStore.get_model_class()):
+        yield
 
 
 @pytest.fixture(params=["cache", "db", "cached_db"])
@@ -51,6 +47,16 @@ def site(request, redis_path, session_table, zdynamo_simulation):
     exec(MODULE.replace("backends.cache", f"backends.{request.param}"), module)
     with override_settings(CACHES=caches, ZDYNAMO_SESSIONS={"CLIENT": db}, **serializer):
         yield Site(module["Previous"], module["SessionStore"], db)
+
+
+@pytest.fixture
+def cluster(site):
+    """Connect the site to a real node, which commands can reach."""
+    with (
+        ipc_cluster(nodes=1, partitions=2, buckets=BUCKETS) as cluster,
+        override_settings(ZDYNAMO_SESSIONS={"CLIENT": cluster.client()}),
+    ):
+        yield cluster
 
 
 class Site:
@@ -168,3 +174,30 @@ def test_a_concurrent_copy_loses_neither_the_login_nor_a_change(site):
 
     for key in site.interleavings(read, site.change):
         assert SessionStore(key).load() == USER | {"cart": 1}
+
+
+def test_a_repeated_move_keeps_the_logouts_and_changes_since_the_rollback(site, cluster):
+    (command,) = quote_guide(MOVE, r"`(zdynamo delete .*?)`")
+    ended, changed, idle = keys = [site.log_in_before_the_move() for _ in range(3)]
+    assert [site.moving(key).load() for key in keys] == [USER] * 3
+    site.previous(ended).flush()
+    session = site.previous(changed)
+    session["cart"] = 2
+    session.save()
+
+    run_pipeline(cluster, command)
+
+    assert [site.moving(key).load() for key in (ended, changed, idle)] == [{}, USER | {"cart": 2}, USER]
+
+
+def test_logging_everybody_out_during_a_move_ends_copied_and_uncopied_sessions(site, cluster):
+    (engine,) = quote_guide("Log everybody out", r'SESSION_ENGINE = "(.*?)"')
+    (command,) = quote_guide("Log everybody out", r"```sh\n(.*?)```")
+    uncopied = site.log_in_before_the_move()
+    active = [site.log_in_before_the_move() for _ in range(8)]
+    for key in active:
+        site.change(key)
+
+    run_pipeline(cluster, command)
+
+    assert [import_module(engine).SessionStore(key).load() for key in (uncopied, *active)] == [{}] * 9
