@@ -28,6 +28,7 @@ GUIDES = {  # The pages of 0.1 and 0.2 that have moved, and the pages that repla
     "docs/pytest.md": ["docs/guide/testing.md"],
     "docs/testing.md": [f"docs/guide/{name}.md" for name in ("buckets", "linearizable", "types", "watch")],
 }
+DJANGO_SETTINGS = "SECRET_KEY = 'test'\nINSTALLED_APPS = ['django.contrib.auth', 'django.contrib.contenttypes']"
 # The commands of these blocks print process-specific tables, or stop a node.
 INTERACTIVE = re.compile(r"^\$ (zdynamo members|kill ).*", re.DOTALL | re.MULTILINE)
 
@@ -89,8 +90,12 @@ def test_the_python_examples_return_the_documented_values(release, page, zdynamo
 def test_the_pytest_examples_pass(release, tmp_path):
     for block in examples(release, "docs/pytest.md", "python"):
         (tmp_path / block.split()[1]).write_text(block)  # The first line is a comment with the file name.
+    (tmp_path / "site_settings.py").write_text(DJANGO_SETTINGS)
+    django = ["-ppytest_django.plugin", "--ds=site_settings"] if (tmp_path / "test_django.py").exists() else []
 
-    assert " passed" in run(sys.executable, "-m", "pytest", *WITHOUT_OTHER_PLUGINS, cwd=tmp_path).stdout
+    output = run(sys.executable, "-m", "pytest", *WITHOUT_OTHER_PLUGINS, *django, cwd=tmp_path).stdout
+
+    assert " passed" in output and " skipped" not in output
 
 
 @pytest.mark.parametrize(
