@@ -59,7 +59,7 @@ def test_the_example_site_keeps_its_login_and_each_django_process_has_one_client
     steps = re.findall(r"^ +\$ (.*\n)(?: +(<p>.*\n))?", guide, re.MULTILINE)
     server = re.search(r"flask --app .*", guide)[0].split()
     settings = re.search(r"```python\n(.*?)```", guide, re.DOTALL)[1]
-    (log_everybody_out,) = quote_guide("Log everybody out", r"```sh\n(.*?)```")
+    (end_sessions,) = quote_guide("Log all users out", r"```sh\n(.*?)```")
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 
     def run(*program, script):  # On stdin, so that `pgrep` does not match the script.
@@ -73,7 +73,7 @@ def test_the_example_site_keeps_its_login_and_each_django_process_has_one_client
             try:
                 wait_until(lambda: is_listening(port + 30))
                 outputs = [run("bash", "-e", script=command) for command, _ in steps]
-                run("bash", "-e", "-o", "pipefail", script=log_everybody_out)
+                run("bash", "-e", "-o", "pipefail", script=end_sessions)
                 logged_out = run("bash", "-e", script=steps[-1][0])
             finally:
                 site.terminate()

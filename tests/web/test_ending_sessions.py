@@ -17,8 +17,8 @@ from zdynamo.web.django import SessionStore
 
 pytestmark = pytest.mark.slow
 
-(DELETE,) = quote_guide("Log everybody out", r"```sh\n(.*?)```")
-(VERIFY,) = quote_guide("Log everybody out", r"Verify that `(.*?)`")
+(DELETE,) = quote_guide("Log all users out", r"```sh\n(.*?)```")
+(VERIFY,) = quote_guide("Log all users out", r"Verify that `(.*?)`")
 SET_PASSWORD, GENERATIONS = quote_guide("Log one user out", r"```python\n(.*?)```")
 (MOVING_ENGINE,) = quote_guide("Move an existing site", r"```python\n(.*?)```")
 ACTIVE_USERS = 8

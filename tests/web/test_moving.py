@@ -190,9 +190,9 @@ def test_a_repeated_move_keeps_the_logouts_and_changes_since_the_rollback(site, 
     assert [site.moving(key).load() for key in (ended, changed, idle)] == [{}, USER | {"cart": 2}, USER]
 
 
-def test_logging_everybody_out_during_a_move_ends_copied_and_uncopied_sessions(site, cluster):
-    (engine,) = quote_guide("Log everybody out", r'SESSION_ENGINE = "(.*?)"')
-    (command,) = quote_guide("Log everybody out", r"```sh\n(.*?)```")
+def test_logging_all_users_out_during_a_move_ends_copied_and_uncopied_sessions(site, cluster):
+    (engine,) = quote_guide("Log all users out", r'SESSION_ENGINE = "(.*?)"')
+    (command,) = quote_guide("Log all users out", r"```sh\n(.*?)```")
     uncopied = site.log_in_before_the_move()
     active = [site.log_in_before_the_move() for _ in range(8)]
     for key in active:
