@@ -26,10 +26,7 @@ SIZE_UNITS: dict[str, int] = {"": 1, "b": 1} | {
     for power, prefix in enumerate("kmgt", 1)
     for suffix, base in (("b", 1000), ("i", 1024), ("ib", 1024))
 }
-BOOLEANS = {
-    **dict.fromkeys(("true", "t", "yes", "y", "on", "1", "enable", "enabled", "always", "ok"), True),
-    **dict.fromkeys(("false", "f", "no", "n", "off", "0", "disable", "disabled", "never"), False),
-}
+BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 SYNONYMS = {"warn": "warning"}
 
 
