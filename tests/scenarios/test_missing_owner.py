@@ -6,6 +6,8 @@ from contextlib import closing
 import pytest
 from support.scenarios import request_id, send_request
 
+from zdynamo.admin.safety import find_violations
+from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.admin.transfers import details_of
 from zdynamo.core.transfer import missing_owners
 from zdynamo.errors import QuorumNotMet
@@ -92,6 +94,46 @@ def test_the_last_writes_return_with_the_owner_and_deleted_keys_do_not(cluster, 
     cluster.run(DETECTED_MS)
 
     assert [client.get(key, r=3).value for key in ("kept", "deleted", "late")] == ["old", None, "new"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("conflict", "expected"), [("lww", None), ("siblings", "new")])
+def test_a_delete_removes_the_survivors_value_but_a_missed_write_only_under_lww(
+    cluster, short_wait, conflict, expected
+):
+    """No survivor knows the dot of that write, so a causal delete cannot supersede it (docs/durability.md)."""
+    cluster.client().create_bucket("data", conflict=conflict)
+    cut_power(cluster, bucket="data")
+    client = start_survivors(cluster)
+    cluster.run(WAIT_MS)
+    assert client.delete("late", bucket="data")
+
+    cluster.start("c")
+    cluster.run(DETECTED_MS)
+
+    assert client.get("late", bucket="data", r=3).value == expected
+
+
+@pytest.mark.slow
+def test_a_rolling_restart_waits_until_the_missing_owner_has_returned(cluster, short_wait):
+    def can_stop_a():
+        nodes = {
+            name: send_request(cluster.simulation, name, DescribeNode(request_id(), ""))
+            for name in cluster.simulation.nodes
+        }
+        snapshot = ClusterSnapshot(client.topology(), {each.id: each for each in nodes.values()}, {})
+        return not find_violations("stop", {nodes["a"].id}, snapshot)
+
+    cut_power(cluster)
+    client = start_survivors(cluster)
+    assert not can_stop_a()
+    cluster.run(WAIT_MS)
+    assert not can_stop_a()
+
+    cluster.start("c")
+    cluster.run(DETECTED_MS)
+
+    assert can_stop_a()
 
 
 @pytest.mark.slow

@@ -144,8 +144,8 @@ def test_a_write_that_no_replica_has_any_more_is_lost() -> None:
 def test_the_trace_of_a_key_shows_operations_versions_and_faults() -> None:
     plan = RunPlan(seed=3, nodes=3, seconds=8)
     done = RandomRun(plan, None)
-    assert done.form() and done.work()
-    put = next(each for each in done.history().operations if (each.kind, each.outcome) == ("put", "ok"))
+    assert done.result().violations == []
+    put = next(each for each in done.workload.operations if (each.kind, each.outcome) == ("put", "ok"))
 
     lines = story(plan, put.place)
 
