@@ -10,6 +10,7 @@ from fault_tests.experiment.coverage import Coverage, required_kinds
 from fault_tests.experiment.history import (
     BackupSpan,
     Call,
+    Convergence,
     DropCheck,
     Failover,
     FinalValues,
@@ -203,6 +204,32 @@ def test_sentinel_clients_must_fail_over() -> None:
     assert broken(*lines, Failover("sentinel-0", "b:6380", 5)) == set()
 
 
+def final_checks(values: tuple[str, ...] = ("a",), outcome: Any = "ok", **convergence: Any) -> list[Line]:
+    return [
+        LinearizableCall(Operation("register", "get", 10, 11, outcome=outcome), is_final=True),
+        FinalValues("strict", "key", values),
+        Convergence(keys=1, by_itself_s=1.0, **convergence),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("checks", "expected"),
+    [
+        (final_checks(), set()),
+        (final_checks(values=()), {"no-lost-write"}),
+        (final_checks(outcome="unknown"), {"progress"}),
+        (final_checks(left=1), {"convergence"}),
+        (final_checks(hints_left=1), {"hints-drain"}),
+    ],
+)
+def test_final_checks_must_pass_both_before_and_after_a_blackout(checks: list[Line], expected: set[str]) -> None:
+    times: dict[str, Any] = {"begin_ms": 0, "took_ms": 1, "deadline_ms": 100}
+    load = LinearizableHeader([]), Call(worker=0, client="", kind="put", bucket="strict", key="key", value="a", **times)
+
+    assert broken(*load, *checks, *final_checks()) == expected
+    assert broken(*load, *final_checks(), *checks) == expected
+
+
 def test_release_plan_requires_every_workload() -> None:
     workloads = {kind.split()[0] for kind in required_kinds(plans.load(plans.find("release")))}
 
@@ -230,6 +257,7 @@ def test_release_plan_requires_default_quorums_during_a_partition_of_five_nodes(
         (Plan(steps=0, at_once=2, groups=plans.GroupPlan(sloppy=True)), "groups.sloppy requires"),
         (Plan(steps=0, zone_loss=0.1), "set zones to at least 2"),
         (Plan(steps=0, linearizable=plans.LinearizablePlan(sentinel_workers=1)), "requires linearizable.redis_workers"),
+        (Plan(steps=0, nodes=2, blackout=True), "blackout requires a quorum"),
         (Plan(nodes=2, soaks=True, faults={"kill": {}}), "soaks requires three nodes"),
         (Plan(steps=0, load=plans.LoadPlan(lww=0.6)), "add up to more than 1"),
     ],

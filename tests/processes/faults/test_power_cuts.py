@@ -65,6 +65,22 @@ def test_a_backup_that_follows_a_power_cut_waits_for_the_recovery(tmp_path):
     assert json.loads(done.stdout)["faults"] == {"power-cut": 2}
 
 
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("durability", "code", "message"),
+    [("interval", 0, "converged after the blackout"), ("always", 1, "fewer than two survivors recovering")],
+)
+def test_a_blackout_passes_only_if_the_survivors_serve_during_a_recovery(tmp_path, durability, code, message):
+    plan = tmp_path / "plan.toml"
+    plan.write_text(f'steps = 0\nblackout = true\nload.rate = 100\nnode.storage.durability = "{durability}"')
+
+    command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--keep", tmp_path / "run"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert done.returncode == code, done.stderr
+    assert message in done.stdout + done.stderr
+
+
 def test_a_disk_that_cannot_be_created_is_reported_and_the_others_are_removed(tmp_path):
     mkfs = tmp_path / "mkfs.ext4"
     mkfs.write_text(

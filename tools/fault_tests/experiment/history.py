@@ -30,6 +30,7 @@ ARCHIVE = "archive"  # Prefix of keys that are written once, before the upgrade 
 REDIS = "redis:"  # Prefix of the keys of Redis clients.
 SENTINEL = "sentinel"  # Prefix of the names of the Redis clients that use Sentinel discovery.
 EVERYWHERE = "every replica"
+AFTER_BLACKOUT = "every replica after the blackout"
 RESTORED = "the restored cluster"
 DATA_LOSSES = ("lost-disk", "power-cut", "damaged-block")  # The faults in which a node loses stored writes.
 LEVEL_LEARNED_MS = 2 * REFRESH_MS  # Clients learn of a new feature level when they refresh the topology.
@@ -460,10 +461,10 @@ def history_of(lines: Sequence[Line]) -> History:
         if isinstance(line, Call):
             operations.append(_operation(line, number))
             history.ended_ms = max(history.ended_ms, operations[-1].end_ms)
-        elif isinstance(line, FinalValues):
-            history.final[line.bucket, line.key.encode()] = {EVERYWHERE: _bytes(line.values)}
-        elif isinstance(line, UnreadableKey):
-            history.final[line.bucket, line.key.encode()] = {EVERYWHERE: ()}
+        elif isinstance(line, FinalValues | UnreadableKey):
+            values = _bytes(line.values) if isinstance(line, FinalValues) else ()
+            reads = history.final.setdefault((line.bucket, line.key.encode()), {})
+            reads[AFTER_BLACKOUT if reads else EVERYWHERE] = values
         elif isinstance(line, LoadSpan):
             history.ended_ms = max(history.ended_ms, line.until_ms)
     _add_conditions(history, lines)

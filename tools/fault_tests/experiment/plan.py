@@ -194,6 +194,8 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     # After the steps, inject each kind of fault once, and then random ones until `seconds` have passed. These faults
     # spare one node, whose resource use must level off.
     soaks: bool = False
+    # After the load and its convergence, cut the power of all nodes, and keep one down for over a minute.
+    blackout: bool = False
     at_once: Annotated[int, Meta(ge=1)] = 1  # Concurrent faults per step, or per join or leave.
     calm_s: Span = (1.0, 2.0)  # before each step
     middle_s: Span = (0.0, 2.0)  # Delay from the start of rebalancing to the faults.
@@ -223,7 +225,8 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
     @property
     def has_sidecars(self) -> bool:
         """Whether the nodes run their HTTP and Redis sidecars."""
-        return self.has_balancer or bool(self.upgrade_from or (self.linearizable and self.linearizable.redis_workers))
+        has_redis = self.linearizable and self.linearizable.redis_workers
+        return bool(self.has_balancer or self.upgrade_from or self.blackout or has_redis)
 
     @property
     def has_balancer(self) -> bool:
@@ -248,7 +251,11 @@ class Plan(Struct, forbid_unknown_fields=True, kw_only=True):
         return bool(self.zone_loss or (self.has_sidecars and self.needs("relay")))
 
     def needs(self, facility: Facility) -> bool:
-        return any(kind.needs == facility for kind in self.kinds())
+        return facility in self.facilities()
+
+    def facilities(self) -> set[Facility]:
+        """Return the facilities that the plan's faults require."""
+        return {kind.needs for kind in self.kinds() if kind.needs} | ({"machines"} if self.blackout else set())
 
     def kinds(self) -> list[Fault]:
         """Return the plan's faults with their settings. Raises: PlanError."""
@@ -330,11 +337,13 @@ def _check_sequential(plan: Plan) -> None:
 def _check_prerequisites(plan: Plan) -> None:
     if plan.upgrade_from not in (None, *UPGRADABLE):
         raise PlanError(f'upgrade_from is "{plan.upgrade_from}": use "previous", or one of {", ".join(UPGRADABLE)}')
-    for name in ("backs_up", "upgrade_from", "soaks"):
+    for name in ("backs_up", "upgrade_from", "soaks", "blackout"):
         if getattr(plan, name) and plan.memory:
             raise PlanError(f"{name} requires RocksDB: set memory = false")
     if "damaged-block" in plan.faults and plan.memory:
         raise PlanError("faults.damaged-block requires RocksDB: set memory = false")
+    if plan.blackout and plan.nodes < 3:
+        raise PlanError("blackout requires a quorum of survivors: set nodes to at least 3")
     if "retry-storm" in plan.faults and not plan.groups:
         raise PlanError("faults.retry-storm requires the workload that retries: add the table [groups]")
     if plan.has_sloppy_groups and (plan.at_once > 1 or plan.zone_loss or plan.memory or plan.zones == 2):

@@ -13,6 +13,7 @@ from harness.output import Progress
 from msgspec.structs import replace
 
 from fault_tests.experiment.backups import back_up, verify_restore
+from fault_tests.experiment.blackout import run_blackout
 from fault_tests.experiment.convergence import converge
 from fault_tests.experiment.coverage import required_kinds
 from fault_tests.experiment.history import (
@@ -32,7 +33,7 @@ from fault_tests.experiment.history import (
 from fault_tests.experiment.levelling import sampling
 from fault_tests.experiment.plan import KEEP_MAJORITY, KINDS, Plan
 from fault_tests.experiment.upgrade import cluster_key, convert, old_client, program_of, reconfigure, upgrade
-from fault_tests.faults.cluster import ChaosCluster, Facility
+from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
 from fault_tests.faults.stalls import wait_while_progressing
@@ -40,7 +41,7 @@ from fault_tests.workloads.balanced_workers import balanced_load
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.drop_workers import DropWorker
 from fault_tests.workloads.group_workers import group_load, read_groups
-from fault_tests.workloads.linearizable_workers import linearizable_load
+from fault_tests.workloads.linearizable_workers import linearizable_load, read_linearizable_keys
 from fault_tests.workloads.old_client import OldClient
 from fault_tests.workloads.redis_workers import sentinel_load
 from fault_tests.workloads.sequential_workers import read_sequential_keys, sequential_load
@@ -115,6 +116,16 @@ class Experiment:
         while previous < (count := count_writes()) < writes:
             previous = count
             self._round()
+
+    def black_out(self, client: Client) -> None:
+        """Run the blackout, and repeat the final reads that preceded it. Raises: ClusterFailed, RequestError."""
+        plan, cluster, recorder = self._plan, self._cluster, self._recorder
+        missing = self._rng.choice(cluster.names)
+        self._progress(description=f"blackout, after which {missing} stays down")
+        run_blackout(cluster, client, missing)
+        converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, self._progress)
+        if plan.linearizable:
+            read_linearizable_keys(plan.linearizable, cluster, recorder, plan.load.deadline_ms)
 
     def finish(self) -> None:
         """Stop all nodes. Record early exits, unclean shutdowns and data left on non-owners."""
@@ -340,6 +351,8 @@ def run_plan(plan: Plan, name: str, seed: int, folder: Path, recorder: Recorder,
             time.sleep(plan.quiet_s)
             with Client(*cluster.addresses, deadline_ms=FINAL_DEADLINE_MS) as client:
                 converge(client, written_keys(recorder.lines), recorder, plan.converge_s, cluster, progress)
+                if plan.blackout:  # Its recovery would conceal replicas that had not converged by themselves.
+                    experiment.black_out(client)
                 if plan.sequential:
                     progress(description="reading the sequential keys")
                     read_sequential_keys(client, recorder)
@@ -404,7 +417,7 @@ def _run_under_load(
 
 def cluster_of(plan: Plan, seed: int, folder: Path) -> ChaosCluster:
     """Create a cluster with the network, clocks, disks and sidecars that the plan requires."""
-    needs: set[Facility] = {kind.needs for kind in plan.kinds() if kind.needs}
+    needs = plan.facilities()
     if plan.has_sidecars:
         needs.add("sidecars")
     if plan.wants_hosts and not why_unavailable():

@@ -104,6 +104,7 @@ class Verdict(Struct, kw_only=True):
     not_detected: int = 0
     rejoined: Spread | None = None
     convergence: Convergence
+    after_blackout: Convergence | None = None
     seconds: float = 0.0
     linearizable: LinearizableSummary | None = None
     sequential: SequentialSummary | None = None
@@ -150,6 +151,9 @@ def judge(lines: Sequence[Line]) -> Verdict:
         *_no_crash([line for line in lines if isinstance(line, NodeExit)]), *_service(header, verdict.around),
         *_left_over(lines), *_service_in_changes(header, verdict.changing, verdict.calm), *_resume(injected),
     ]  # fmt: skip
+    if verdict.after_blackout:
+        violations += _convergence(verdict.after_blackout, header, injected=())
+        violations += _hints_drain(verdict.after_blackout)
     after_restore = _check_restored(lines, restored)
     verdict.coverage, stalls = judge_coverage(header.required, lines, violations, after_restore)
     violations += after_restore + stalls
@@ -166,6 +170,7 @@ def _measure(lines: Sequence[Line], header: Header, injected: Sequence[FaultReco
     calls = [line for line in lines if isinstance(line, Call)]
     load = next((line for line in lines if isinstance(line, LoadSpan)), None) or _span_of(calls)
     changes = [line for line in lines if isinstance(line, RebalanceSpan)]
+    convergences = (line for line in lines if isinstance(line, Convergence))
     return Verdict(
         plan=header.plan,
         seed=header.seed,
@@ -190,7 +195,8 @@ def _measure(lines: Sequence[Line], header: Header, injected: Sequence[FaultReco
         detected=spread(fault.detected_s for fault in injected),
         not_detected=sum(fault.detected_s is None and fault.waited for fault in injected),
         rejoined=spread(fault.rejoined_s for fault in injected),
-        convergence=next((line for line in lines if isinstance(line, Convergence)), NOT_CHECKED),
+        convergence=next(convergences, NOT_CHECKED),
+        after_blackout=next(convergences, None),
         seconds=(load.until_ms - load.from_ms) / 1000,
         upgrade=next((line for line in lines if isinstance(line, UpgradeSpan)), None),
         drops=spread(round((line.end_ms - line.begin_ms) / 1000, 3) for line in lines if isinstance(line, DropCheck)),
@@ -296,6 +302,7 @@ def _summary(verdict: Verdict) -> dict[str, object]:
         "hints delivered": _hints(verdict.convergence),
         "Merkle trees identical": _trees(verdict.convergence),
         "replicas converged": _equal(verdict.convergence),
+        **({"converged after the blackout": _equal(verdict.after_blackout)} if verdict.after_blackout else {}),
     }
 
 

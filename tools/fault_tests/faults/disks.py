@@ -10,7 +10,7 @@ from fault_tests.faults.cluster import ChaosCluster, Facility
 from fault_tests.faults.fault import ActiveFault, Fault, FaultSkipped, Targets
 from fault_tests.faults.mounts import may_mount
 from fault_tests.faults.stalls import wait_while_progressing
-from fault_tests.relay.links import Impairment, both_ways
+from fault_tests.relay.links import ImpairedLink, Impairment, both_ways
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.storage.damage import MARKER
 from zdynamo.storage.salvage import DAILY_SALVAGES_MAX
@@ -142,7 +142,12 @@ class PowerCut(Fault):
     def inject(self, targets: Targets) -> ActiveFault:
         cluster, victims = targets.cluster, targets.zone() if self.of == "zone" else targets.all_nodes()
         cluster.cut_power(victims)
-        clients = (cluster.hosts or cluster.network).clients  # Only the hosts list the address of the Redis clients.
-        others = [name for name in [*cluster.names, *clients] if name not in victims]
-        links = both_ways(victims, others, Impairment(cut="silent"))
+        links = silent_links(cluster, victims)
         return ActiveFault(f"power cut of {' '.join(victims)}", lambda: cluster.restore_power(victims), links=links)
+
+
+def silent_links(cluster: ChaosCluster, victims: list[str]) -> list[ImpairedLink]:
+    """Return the impairments that keep machines without power from responding to any packet."""
+    clients = (cluster.hosts or cluster.network).clients  # Only the hosts list the address of the Redis clients.
+    others = [name for name in [*cluster.names, *clients] if name not in victims]
+    return both_ways(victims, others, Impairment(cut="silent"))

@@ -2,7 +2,7 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import pairwise
+from itertools import groupby, pairwise
 
 from msgspec import Struct
 
@@ -10,6 +10,7 @@ from fault_tests.experiment.history import (
     LINEARIZABLE,
     REDIS,
     SENTINEL,
+    Convergence,
     FaultRecord,
     Line,
     LinearizableCall,
@@ -71,7 +72,7 @@ def judge_linearizable(
         ),
         *_counters(summary.counters),
         *(() if is_restored else _progress(header, summary)),
-        *_unread(calls),
+        *_unread(lines),
     ]
     holds = defaultdict[str, list[LockCall]](list)
     for lock in sorted((lock for lock in locks if lock.token), key=lambda lock: lock.token):
@@ -148,9 +149,11 @@ def _progress(header: LinearizableHeader, summary: LinearizableSummary) -> Itera
         yield Violation("progress", f"{failed} of {summary.calls} calls failed: {', '.join(summary.failed)}")
 
 
-def _unread(calls: Sequence[LinearizableCall]) -> Iterator[Violation]:
-    read = {call.operation.key for call in calls if call.is_final and call.operation.outcome == "ok"}
-    for key in sorted({call.operation.key for call in calls} - read):
-        yield Violation(
-            "progress", f"{key} could not be read after the faults were cleared", (LINEARIZABLE, key.encode())
-        )
+def _unread(lines: Sequence[Line]) -> Iterator[Violation]:
+    """Require a final read of each key before the convergence check, and another if a blackout follows that."""
+    for _, period in groupby(lines, key=lambda line: isinstance(line, Convergence)):
+        calls = [line for line in period if isinstance(line, LinearizableCall)]
+        read = {call.operation.key for call in calls if call.is_final and call.operation.outcome == "ok"}
+        for key in sorted({call.operation.key for call in calls} - read):
+            what = f"{key} could not be read after the faults were cleared"
+            yield Violation("progress", what, (LINEARIZABLE, key.encode()))
