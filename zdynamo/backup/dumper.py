@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 
 from zdynamo.backup.convergent import element_expiries, has_mixed_expiries
 from zdynamo.backup.jsonl import format_line
+from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.fairness import RESERVATION_PREFIX
 from zdynamo.client.api.validation import UNSENT, make_get
 from zdynamo.client.engine.outcomes import answer_of
@@ -27,6 +28,7 @@ class BucketDump:
         self.bucket = bucket
         self.count = 0  # The lines that `batches` has yielded.
         self._client = client
+        self._sender = BulkSender(client._now_ms, client._deadline_ms)
         self._r = r
         self._keys = client.keys(prefix=prefix, bucket=bucket, after=after or None, r=r)
 
@@ -50,14 +52,15 @@ class BucketDump:
         """Return the lines of the keys, except those deleted since they were listed and those of lock waiters."""
         client, bucket = self._client, self.bucket
         # As in the listing, `r` counts owners, and so it overrides the bucket's `pr`.
-        responses = await client.ask_many([make_get(key, bucket, r=self._r, pr=self._r) for key in keys])
+        gets = [make_get(key, bucket, r=self._r, pr=self._r) for key in keys]
+        responses = await client._run(self._sender.send(gets))
         outcomes = zip(keys, responses, strict=True)
         found = {key: answer_of(outcome, Found) for key, outcome in outcomes if not isinstance(outcome, Absent)}
         mixed = [key for key, each in found.items() if has_mixed_expiries(each)]
         expiries: dict[bytes, list[int]] = {}
         for start in range(0, len(mixed), EXPLAINED_KEYS):
             part = mixed[start : start + EXPLAINED_KEYS]
-            states = await client.ask_many([Explain(UNSENT, "", 0, bucket, key) for key in part])
+            states = await client._run(self._sender.send([Explain(UNSENT, "", 0, bucket, key) for key in part]))
             for key, outcome in zip(part, states, strict=True):
                 expiries[key] = element_expiries(found[key], answer_of(outcome, Explained))
         return [

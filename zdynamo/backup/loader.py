@@ -14,15 +14,16 @@ from zdynamo.backup.convergent import replacing_updates
 from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, describe_oversized_line, parse_line
 from zdynamo.backup.other_formats import START_BYTES, UNKNOWN_FORMAT, describe_format, starts_json_document
 from zdynamo.client.api.buckets.settings import BucketInfo
+from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.linearizable import make_compare_and_set
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.flow.limits import DEFAULTS
-from zdynamo.client.engine.outcomes import answer_of, context_of
+from zdynamo.client.engine.outcomes import Outcome, answer_of, context_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, decode_value, value_of
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import ANY_VERSION, Absent, Delete, Found, Modified, Mutate, Mutated, Put, WriteRequest
+from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Modified, Mutate, Mutated, Put, WriteRequest
 from zdynamo.protocol.cluster import DATA_TYPES, DataType
 
 BATCH_LINES = 200
@@ -78,6 +79,7 @@ async def load_lines(
     """Apply numbered lines and report each, in order. If `throttle`, pause after each write for as long as it took."""
     buckets = {each.name: each for each in await client.buckets()}
     limits = (await client.topology()).limits or DEFAULTS
+    sender = BulkSender(client._now_ms, client._deadline_ms)
     batches = _batches(_stop_at_other_format(_parse(lines, bucket, limits.value_bytes_max)))
     while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
@@ -86,7 +88,7 @@ async def load_lines(
             buckets |= {line.bucket.name: line.bucket for line in batch if line.bucket}
         else:
             batch = _up_to_wrong_type(batch, buckets, is_redirected=bool(bucket))
-            await _write(client, [line for line in batch if not line.error], buckets)
+            await _write(client, sender, [line for line in batch if not line.error], buckets)
         for line in batch:
             report(line)
         if any(line.is_fatal for line in batch):
@@ -196,14 +198,14 @@ def _kind_of(name: str, buckets: Mapping[str, BucketInfo]) -> str:
     return "" if info is None else info.conflict if info.consistency == "eventual" else info.consistency
 
 
-async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, BucketInfo]) -> None:
+async def _write(client: LoopClient, sender: BulkSender, batch: list[Line], buckets: Mapping[str, BucketInfo]) -> None:
     """Overwrite each key, and record the outcome in its line.
 
     An overwrite needs the context of a read, except in a linearizable bucket, where a context would be a condition.
     """
     valid = [(line, line.stored, _kind_of(line.stored.bucket, buckets)) for line in batch if line.stored]
     gets = [make_get(stored.key, stored.bucket) for _, stored, kind in valid if kind != "linearizable"]
-    reads = iter(await client.ask_many([*gets]))
+    reads = iter(await client._run(sender.send(gets)))
     rounds: defaultdict[int, list[tuple[Line, WriteRequest]]] = defaultdict(list)  # Each has one write per key.
     puts: Sequence[WriteRequest]
     now_ms = time.time_ns() // 1_000_000
@@ -225,24 +227,18 @@ async def _write(client: LoopClient, batch: list[Line], buckets: Mapping[str, Bu
             for index, put in enumerate(puts):
                 rounds[index].append((line, put))
     for writes in rounds.values():  # Concurrent updates of one large set would stall its owners.
-        await _send(client, [each for each in writes if not each[0].error], time.time_ns() // 1_000_000 - now_ms)
+        remaining = [(line, write) for line, write in writes if not line.error]
+        steps = sender.send([write for _, write in remaining], age_ms=time.time_ns() // 1_000_000 - now_ms)
+        _record_failures([line for line, _ in remaining], await client._run(steps))
 
 
-async def _send(client: LoopClient, writes: list[tuple[Line, WriteRequest]], elapsed_ms: int) -> None:
-    """Send writes whose TTLs were computed `elapsed_ms` ago, and record each failure in its line."""
-    requests = (_shorten_ttl(write, elapsed_ms) for _, write in writes)
-    for (line, _), outcome in zip(writes, await client.ask_many([*requests]), strict=True):
+def _record_failures(lines: list[Line], outcomes: list[Outcome]) -> None:
+    for line, outcome in zip(lines, outcomes, strict=True):
         try:
             if not isinstance(outcome, Mutated | Modified):
                 context_of(outcome)
         except ZdynamoError as error:
             line.error = str(error)
-
-
-def _shorten_ttl(write: WriteRequest, elapsed_ms: int) -> WriteRequest:
-    if isinstance(write, Delete) or write.ttl_ms <= 0:
-        return write
-    return replace(write, ttl_ms=max(1, write.ttl_ms - elapsed_ms))
 
 
 def _single_put(stored: Stored, now_ms: int) -> list[Mutate]:

@@ -3,7 +3,7 @@
 import json
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice, starmap
 from typing import TYPE_CHECKING, Any
@@ -15,6 +15,9 @@ from zdynamo.backup.jsonl import parse_key_line
 from zdynamo.cli.options import standard_input
 from zdynamo.cli.outcomes import is_linearizable
 from zdynamo.client.api.bulk_delete import BulkDelete
+from zdynamo.client.api.bulk_sender import BulkSender
+from zdynamo.client.api.operations import delete_many, get_many
+from zdynamo.client.engine.calls import Batch, T
 from zdynamo.client.values import Value
 from zdynamo.console import (
     FAILED,
@@ -40,8 +43,8 @@ LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consis
 def get_lines(client: "Client", *, exact: bool, **options: Any) -> None:
     """Get each key listed on standard input, and print the results as JSON Lines."""
     absent = failed = 0
-    for page in _pages(options["bucket"]):
-        for key, found in client.get_many(page, **options).items():
+    for results in _apply_to_input(client, get_many, options):
+        for key, found in results.items():
             line = print_result(key, found, exact=exact)
             failed += "error" in line
             absent += line.get("found") is False
@@ -70,8 +73,8 @@ def result_document(found: Value | ZdynamoError, *, exact: bool) -> dict[str, ob
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
     """Delete each key listed on standard input, and report how many existed."""
     deleted = absent = failed = unknown = 0
-    for page in _pages(options["bucket"]):
-        for key, result in client.delete_many(page, **options).items():
+    for results in _apply_to_input(client, delete_many, options):
+        for key, result in results.items():
             is_unknown = isinstance(result, RequestError) and result.may_be_applied
             problem = {"error": str(result), "may_be_applied": is_unknown} if isinstance(result, ZdynamoError) else {}
             unknown += is_unknown
@@ -96,7 +99,7 @@ def delete_prefix(
         WrongUsage: Confirmation is required and standard input is not a terminal.
         RequestError: A request fails. Some keys may already be deleted.
     """
-    deletion = BulkDelete(client._now_ms, timeout_ms)
+    deletion = BulkDelete(client._now_ms, timeout_ms, is_command=True)
     client._run(deletion.begin(client.topology()))  # Keys written during the count or the prompt are spared too.
     count = _count_keys(client, prefix, bucket)
     selection = f"{counted(count, 'key')} in bucket {bucket}" + f" with the prefix {os.fsdecode(prefix)}" * bool(prefix)
@@ -124,6 +127,14 @@ def _count_keys(client: "Client", prefix: bytes, bucket: str) -> int:
             count += len(page)
             update(completed=count, total=keys._listing.estimated_count)
     return count
+
+
+def _apply_to_input(client: "Client", operation: Callable[..., Batch[T]], options: dict[str, Any]) -> Iterator[T]:
+    """Apply a multi-key operation to the keys of standard input, and yield the results of each page."""
+    sender = BulkSender(client._now_ms, client._deadline_ms)
+    for page in _pages(options["bucket"]):
+        batch = operation(client, page, **options)
+        yield batch.read(client._run(sender.send(batch.requests)))
 
 
 def _pages(bucket: str) -> Iterator[list[bytes]]:

@@ -12,6 +12,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.listing import Listing
 from zdynamo.client.api.update import StepsTo
 from zdynamo.client.api.validation import UNSENT, check_bucket
@@ -47,8 +48,14 @@ Progress = Callable[[int], None]  # Receives the number of keys deleted so far.
 class BulkDelete:
     """One bulk deletion. Run the steps of `begin` before any others."""
 
-    def __init__(self, now_ms: Callable[[], int], deadline_ms: int, *, token: bytes = b"") -> None:
-        """Prepare a deletion with a monotonic clock, and with `deadline_ms` for each batch."""
+    def __init__(
+        self, now_ms: Callable[[], int], deadline_ms: int, *, token: bytes = b"", is_command: bool = False
+    ) -> None:
+        """Prepare a deletion with a monotonic clock, and with `deadline_ms` for each batch.
+
+        A command's deletion also outlasts that deadline, for as long as it makes progress.
+        """
+        self._sender = BulkSender(now_ms, deadline_ms) if is_command else None
         self._now_ms = now_ms
         self._deadline_ms = deadline_ms
         self._token = token
@@ -131,5 +138,7 @@ class BulkDelete:
         return any(0 < each.written_ms - self._cutoff_ms <= elapsed_ms + FUTURE_MS for each in found.siblings)
 
     def _send(self, requests: list[ClientRequest]) -> StepsTo[list[Outcome]]:
+        if self._sender:
+            return (yield from self._sender.send(requests))
         outcomes: list[Outcome] = yield Batch(requests, read=list, deadline_ms=self._deadline_ms)
         return outcomes

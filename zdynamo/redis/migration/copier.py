@@ -8,9 +8,10 @@ import math
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Set
 
+from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.protocol.client import ClientRequest, Mutate, Mutated
+from zdynamo.protocol.client import Mutate, Mutated
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.migration.backlog import Backlog
 from zdynamo.redis.migration.reader import Reader, Reading, Skipped
@@ -41,6 +42,7 @@ class Copier:
         self.backlog = Backlog()
         self._source, self._client, self._clock, self._writes = source, client, clock, writes
         self._on_skipped = on_skipped
+        self._sender = BulkSender(client._now_ms, client._deadline_ms)
         self._reader = Reader(source.connection, clock.now_ms)
         self._batches: deque[asyncio.Task[None]] = deque()
         self._skipped_keys: set[bytes] = set()
@@ -131,8 +133,8 @@ class Copier:
         return len(write.value) // KEY_BYTES_PER_MS if write else 0
 
     async def _write(self, keys: list[bytes], writes: list[Mutate]) -> None:
-        requests: list[ClientRequest] = [*writes]
-        for write, outcome in zip(writes, await self._client.ask_many(requests), strict=True):
+        outcomes = await self._client._run(self._sender.send(writes))
+        for write, outcome in zip(writes, outcomes, strict=True):
             result = answer_of(outcome, Mutated).result
             if write.operation == "put":
                 self.written += 1
