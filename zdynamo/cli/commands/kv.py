@@ -220,7 +220,8 @@ def delete(
     If the condition of --if-version fails, nothing is deleted and the exit code is 1. In a linearizable bucket,
     --context is a condition too.
 
-    --prefix and --all spare the keys that are written after the command began.
+    --prefix and --all spare the keys that are written after the command began, and report how many remain. To delete
+    those too, pipe `zdynamo keys` to `zdynamo delete -`.
 
     Example: zdynamo delete greeting
 
@@ -241,7 +242,7 @@ def delete(
                 many_keys.delete_lines(client, as_json=as_json, bucket=bucket, r=r, w=w)
             else:
                 many_keys.delete_prefix(
-                    client, os.fsencode(prefix or ""), bucket, timeout_ms, confirm=not yes, as_json=as_json
+                    client, os.fsencode(prefix or ""), bucket, timeout_ms, nodes=nodes, confirm=not yes, as_json=as_json
                 )
             return
         try:
