@@ -25,6 +25,7 @@ from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Modified, Mutate, Mutated, Put, WriteRequest
 from zdynamo.protocol.cluster import DATA_TYPES, DataType
+from zdynamo.system.interrupts import in_daemon_thread
 
 BATCH_LINES = 200
 BATCH_BYTES = 16 * 2**20
@@ -81,7 +82,7 @@ async def load_lines(
     limits = (await client.topology()).limits or DEFAULTS
     sender = BulkSender(client._now_ms, client._deadline_ms)
     batches = _batches(_stop_at_other_format(_parse(lines, bucket, limits.value_bytes_max)))
-    while batch := await asyncio.to_thread(lambda: next(batches, [])):  # Reading may block.
+    while batch := await in_daemon_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
         if is_settings := batch[0].settings is not None:
             await asyncio.gather(*(_create(client, line, line.settings) for line in batch if line.settings))

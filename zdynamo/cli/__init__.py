@@ -1,1 +1,13 @@
 """The `zdynamo` command-line interface."""
+
+import sys
+from types import TracebackType
+
+
+def _report_uncaught(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
+    """Print no traceback for an interrupt that `main` cannot catch, such as one during its imports."""
+    if kind is not KeyboardInterrupt:
+        sys.__excepthook__(kind, error, traceback)
+
+
+sys.excepthook = _report_uncaught

@@ -89,7 +89,8 @@ def deferred_interrupts() -> Iterator[None]:
 
 def end_with_parent() -> None:
     """Make a `multiprocessing` child exit when its parent exits for any reason."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the parent
+    for number in ending_signals():  # Ctrl-C is for the parent. An inherited handler would print a traceback.
+        signal.signal(number, signal.SIG_IGN if number == signal.SIGINT else signal.SIG_DFL)
     Thread(target=_follow_parent, name="parent", daemon=True).start()
 
 

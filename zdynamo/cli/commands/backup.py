@@ -28,7 +28,7 @@ from zdynamo.console import (
 from zdynamo.errors import BackupError
 from zdynamo.plurals import counted
 from zdynamo.protocol.client import MIN_TOKEN_MAX
-from zdynamo.system.platforms import run_on_selector_loop
+from zdynamo.system.interrupts import run_interruptibly
 
 if TYPE_CHECKING:
     from zdynamo.backup.manifest import Manifest
@@ -115,7 +115,7 @@ def backup(
             )
 
     with progress_bar("backing up") as update:
-        result = run_on_selector_loop(run())
+        result = run_interruptibly(run())
     manifest = result.manifest
     size = manifest.size_of(manifest.nodes)
     missing = manifest.missing_names

@@ -26,7 +26,7 @@ from zdynamo.console import note, progress_bar
 from zdynamo.errors import NotAllowed, RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.plurals import counted
-from zdynamo.system.platforms import run_on_selector_loop
+from zdynamo.system.interrupts import run_interruptibly
 
 if TYPE_CHECKING:
     from zdynamo.backup.dumper import BucketDump
@@ -72,7 +72,7 @@ def dump(
             note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
             await _note_settings(client, bucket)
 
-    run_on_selector_loop(write())
+    run_interruptibly(write())
 
 
 async def write_buckets(client: "LoopClient", prefix: bytes, *, throttle: bool, r: int = 0) -> None:

@@ -12,7 +12,7 @@ from zdynamo.cli.options import JsonOption, TimeoutOption, path_parser
 from zdynamo.console import as_usage, show_json
 from zdynamo.errors import ConfigError, RequestError, Unreachable
 from zdynamo.system.addresses import bare, joined
-from zdynamo.system.platforms import run_on_selector_loop
+from zdynamo.system.interrupts import run_interruptibly
 
 if TYPE_CHECKING:
     from zdynamo.config.options import Config
@@ -136,4 +136,4 @@ def _probe_client_port(address: str, token: str | None, timeout_ms: int, *, read
             except RequestError as error:
                 return [failure_problem(error)]
 
-    return run_on_selector_loop(check())
+    return run_interruptibly(check())

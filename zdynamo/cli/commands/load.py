@@ -30,7 +30,7 @@ from zdynamo.cli.options import (
 from zdynamo.console import FAILED, note, progress_bar, show_json
 from zdynamo.parsing.text import read_lines
 from zdynamo.plurals import counted
-from zdynamo.system.platforms import run_on_selector_loop
+from zdynamo.system.interrupts import run_interruptibly
 
 if TYPE_CHECKING:
     from zdynamo.backup.loader import Line
@@ -110,12 +110,14 @@ def load(
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            lines = marks.observe(read_lines(stream, line_bytes_max))
+            # After an interrupt, a thread may still wait for input. It must not hold the lock of the stream's buffer.
+            unbuffered = getattr(stream, "raw", stream)
+            lines = marks.observe(read_lines(unbuffered, line_bytes_max))
             await load_lines(client, lines, bucket, report, throttle=not full_speed)
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
     with source as stream, _progress(stream, as_json=as_json) as advance:
-        run_on_selector_loop(run())
+        run_interruptibly(run())
     if not as_json:
         others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
         created = [f"{counted(outcomes['created'], 'bucket')} created"] * bool(outcomes["created"])

@@ -17,7 +17,7 @@ from zdynamo.cli.options import (
     path_parser,
 )
 from zdynamo.console import FAILED, WrongUsage, as_usage
-from zdynamo.system.platforms import run_on_selector_loop
+from zdynamo.system.interrupts import run_interruptibly
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -76,7 +76,7 @@ def redis_import(
         bucket = bucket_of(source.database)
     job = Job(source, _tls_context(source, cacert, cert, key), bucket, follow, replace, as_json)
     work = check_source(job) if check else import_database(job, check_addresses(nodes, timeout_ms), timeout_ms)
-    if not run_on_selector_loop(work):
+    if not run_interruptibly(work):
         raise typer.Exit(FAILED)
 
 

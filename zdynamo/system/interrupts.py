@@ -1,0 +1,66 @@
+"""Runs the event loop of a command, so that SIGINT, SIGTERM and SIGHUP stop it promptly and let it clean up."""
+
+import asyncio
+import math
+import signal
+import time
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import ExitStack
+from threading import Thread, current_thread, main_thread
+from typing import Any, TypeVar
+
+from zdynamo.system.platforms import run_on_selector_loop
+from zdynamo.system.processes import ending_signals
+
+DUPLICATE_S = 1.0  # Signals within this time count as one, because `timeout` and a closing terminal each send two.
+
+T = TypeVar("T")
+
+
+def run_interruptibly(main: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine. On a terminating signal, cancel it, wait for it, and raise KeyboardInterrupt.
+
+    An exception from the signal handler could instead break any task or callback, including the client's I/O, which
+    the cleanup needs. Only a further signal takes that risk.
+    """
+    try:
+        return run_on_selector_loop(_cancel_on_signals(main) if current_thread() is main_thread() else main)
+    except asyncio.CancelledError:
+        raise KeyboardInterrupt from None
+
+
+async def _cancel_on_signals(main: Coroutine[Any, Any, T]) -> T:
+    loop = asyncio.get_running_loop()
+    task = loop.create_task(main)
+    cancelled_at_s = math.inf
+
+    def on_signal(*_: object) -> None:
+        nonlocal cancelled_at_s
+        if cancelled_at_s == math.inf:
+            cancelled_at_s = time.monotonic()
+            loop.call_soon_threadsafe(task.cancel)
+        elif time.monotonic() > cancelled_at_s + DUPLICATE_S:
+            loop.set_exception_handler(lambda *_: None)  # The default prints a traceback for each abandoned task.
+            raise KeyboardInterrupt
+
+    with ExitStack() as stack:
+        for number in ending_signals():
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                stack.callback(signal.signal, number, signal.signal(number, on_signal))
+        return await task
+
+
+async def in_daemon_thread(function: Callable[[], T]) -> T:
+    """Call a function that may block indefinitely. Unlike `asyncio.to_thread`, it does not delay the process's exit."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def call() -> None:
+        try:
+            future.set_result(function())
+        except Exception as error:
+            future.set_exception(error)
+
+    Thread(target=call, daemon=True).start()
+    return await asyncio.wrap_future(future)
