@@ -34,7 +34,7 @@ from zdynamo.backup.manifest import (
 )
 from zdynamo.backup.retention import REATTACH, find_regression, prune
 from zdynamo.client.api.validation import UNSENT
-from zdynamo.client.engine.outcomes import answer_of
+from zdynamo.client.engine.outcomes import T, answer_of, is_unavailable
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.core.membership.restored import (
     BackedUpCluster,
@@ -51,7 +51,10 @@ from zdynamo.protocol.client import (
     Checkpoint,
     CheckpointPart,
     CheckpointStepped,
+    ClientRequest,
     DescribeCluster,
+    DescribeNode,
+    NodeDescription,
     ReadCheckpoint,
     Topology,
 )
@@ -70,6 +73,7 @@ NO_VOTING_MAJORITY = (
     "the backup could miss writes to linearizable buckets, because some partitions have no voting majority: "
     "see zdynamo status, or pass --partial"
 )
+REPEAT = "repeat the backup, which reuses the copied files"
 WAIT = "wait until those nodes are up and have recovered, or pass --partial"
 
 Files = tuple[CheckpointFile, ...]
@@ -108,9 +112,11 @@ async def create_backup(
     try:
         create_directory(folder)
         with FileLock(folder / "lock", timeout=0):
-            created = await _BackupWriter(client, folder, throttle=throttle, progress=progress).make(
-                _start_time(folder), allow_partial
-            )
+            writer = _BackupWriter(client, folder, throttle=throttle, progress=progress)
+            try:
+                created = await writer.make(_start_time(folder), allow_partial)
+            finally:
+                await writer.release_nodes()
             return replace(created, kept=prune(folder, created.path, created.manifest, keep))
     except Timeout:
         raise BackupError(f"another backup is in progress in {folder}: wait for it to finish") from None
@@ -137,6 +143,7 @@ class _BackupWriter:
         self._progress = progress
         self._id = os.urandom(8).hex()
         self._earlier = list(_earlier(folder))
+        self._held: set[MemberRecord] = set()  # The nodes that may refuse other backups because of this one.
         self._done = 0  # Bytes transferred or reused.
         self._copied = 0
 
@@ -155,7 +162,7 @@ class _BackupWriter:
         finally:
             for each in copying:
                 each.cancel()
-            await self._drop(nodes)
+        await self.release_nodes()
         files = dict(zip((node.id for node in nodes), copied, strict=True))
         emptied_at_ms = await self._verify(draft, nodes, files)
         regression = await asyncio.to_thread(find_regression, self._folder, cluster, emptied_at_ms)
@@ -216,7 +223,9 @@ class _BackupWriter:
                 raise BackupError("the cluster is forming and has no data: wait for its members, or pass --partial")
             if not nodes:
                 raise BackupError("every node that stores data is down: start at least one")
-            statuses = await asyncio.gather(*(self._client.node_status(node.addresses.client) for node in nodes))
+            statuses = await asyncio.gather(
+                *(self._ask(node, DescribeNode(UNSENT, ""), NodeDescription) for node in nodes)
+            )
             w = min([each.statistics.w for each in statuses] + [bucket.w for bucket in topology.buckets if bucket.w])
             recovered = {each.id for each in statuses if has_all_data(each.counters)}
             if (missing := missing_members(topology, recovered, w)) and not allow_partial:
@@ -224,15 +233,14 @@ class _BackupWriter:
                 raise BackupError(f"the backup could miss keys stored on {', '.join(missing)}: {remedy}")
             if lacks_voters(topology.layout, {each.id: each for each in statuses}) and not allow_partial:
                 raise BackupError(NO_VOTING_MAJORITY)
+            self._held.update(nodes)
             try:
                 await asyncio.gather(*(self._step(node, "hold") for node in nodes))
                 await asyncio.sleep(FLUSH_SECONDS)
                 created = await asyncio.gather(*(self._step(node, "make") for node in nodes))
                 topologies = await asyncio.gather(*map(self._topology_of, nodes))
-            except RequestError as error:
-                await self._drop(nodes)
-                if not isinstance(error, Refused):
-                    raise
+            except Refused as error:
+                await self.release_nodes()
                 reason = str(error)
                 continue
             cluster = with_checkpoints(backed_up(self._id, topology), created)
@@ -245,17 +253,30 @@ class _BackupWriter:
         raise BackupError(f"cannot checkpoint all nodes at the same time: {reason}")
 
     async def _step(self, node: MemberRecord, step: Literal["hold", "make", "drop"]) -> CheckpointStepped:
-        """Run one checkpoint step on a node, or raise RequestError."""
+        """Run one checkpoint step on a node, or raise BackupError or RequestError."""
         request = Checkpoint(UNSENT, "", self._id, step, level=NEWEST_LEVEL)
         deadline_ms = CHECKPOINT_MS if step == "make" else None
-        outcome = await self._client.ask(request, deadline_ms, at=node.addresses.client)
-        return answer_of(outcome, CheckpointStepped)
+        return await self._ask(node, request, CheckpointStepped, deadline_ms)
 
     async def _topology_of(self, node: MemberRecord) -> Topology:
-        return answer_of(await self._client.ask(DescribeCluster(UNSENT, ""), at=node.addresses.client), Topology)
+        return await self._ask(node, DescribeCluster(UNSENT, ""), Topology)
 
-    async def _drop(self, nodes: list[MemberRecord]) -> None:
-        await asyncio.gather(*(self._step(node, "drop") for node in nodes), return_exceptions=True)
+    async def _ask(
+        self, node: MemberRecord, request: ClientRequest, expected: type[T], deadline_ms: int | None = None
+    ) -> T:
+        """Return a node's response. Raise BackupError if the node is unavailable, or else RequestError."""
+        outcome = await self._client.ask(request, deadline_ms, at=node.addresses.client)
+        try:
+            return answer_of(outcome, expected)
+        except RequestError as error:
+            if not is_unavailable(outcome):
+                raise
+            raise BackupError(f"node {node.name} is unavailable ({error}): {REPEAT}") from None
+
+    async def release_nodes(self) -> None:
+        """Drop this backup's checkpoints, so that the next backup can begin immediately."""
+        await asyncio.gather(*(self._step(node, "drop") for node in self._held), return_exceptions=True)
+        self._held.clear()
 
     async def _copy_all(self, node: MemberRecord, files: Files, draft: Path) -> Copied:
         create_directory(draft / node.id)
@@ -297,7 +318,7 @@ class _BackupWriter:
             while read < file.size:
                 started = time.monotonic()
                 request = ReadCheckpoint(UNSENT, "", self._id, file.name, read)
-                data = answer_of(await self._client.ask(request, at=node.addresses.client), CheckpointPart).data
+                data = (await self._ask(node, request, CheckpointPart)).data
                 if not data:
                     raise BackupError(f"{node.name} sent a truncated copy of {file.name}: check its disk")
                 opened.write(data)
