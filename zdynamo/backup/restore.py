@@ -11,9 +11,11 @@ from zdynamo.backup.manifest import Manifest, check_node
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.core.admin.checkpoints import prepare_new_cluster, prepare_rejoin
 from zdynamo.protocol.cluster import MemberRecord
-from zdynamo.server.data_directory import DRAFT, MEMBERSHIP, DataDirectory
+from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, DataDirectory
 from zdynamo.storage.rocksdb import RocksStore
-from zdynamo.system.durable import sync_path, sync_tree
+from zdynamo.system.durable import create_directory, sync_path, sync_tree
+
+DRAFT = f"{RESTORING}/draft"  # Inside the data directory, which may be a mount point.
 
 
 def restore(
@@ -37,11 +39,15 @@ def restore(
     with ExitStack() as stack:
         for target in nodes:
             stack.callback(DataDirectory(target).close)  # Lock the directory so that no node starts in it.
+        for target in nodes:
+            create_directory(target / RESTORING)  # It outlasts a failure, so that no node starts empty by mistake.
             stack.callback(shutil.rmtree, target / DRAFT, ignore_errors=True)
         for target, node in nodes.items():
             _build_directory(target / DRAFT, backup, manifest, node, cluster, min_token=min_token)
             done()
         _swap_all(list(nodes))
+        for target in nodes:
+            shutil.rmtree(target / RESTORING, ignore_errors=True)
 
 
 def _build_directory(
@@ -80,7 +86,12 @@ def _swap_all(targets: list[Path]) -> None:
             old = [(target / name, draft / f"{name}.before") for name in (MEMBERSHIP, "store", ROLLBACK)]
             new = [(draft / name, target / name) for name in ("store", MEMBERSHIP)]
             for source, destination in [move for move in old if move[0].exists()] + new:
+                undo.callback(_undo_rename, source, destination)  # First, because a signal may follow the rename.
                 source.rename(destination)
-                undo.callback(destination.rename, source)
                 sync_path(target)
         undo.pop_all()
+
+
+def _undo_rename(source: Path, destination: Path) -> None:
+    if destination.exists():
+        destination.rename(source)

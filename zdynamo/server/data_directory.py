@@ -4,6 +4,7 @@ DATA/lock              Held while a process uses the directory.
 DATA/membership.json   Identity, member table and layout. Replaced atomically.
 DATA/store/            The files of the storage engine.
 DATA/store/FORMAT      From format 3 on. Identifies the format if membership.json is lost or replaced by an older copy.
+DATA/restoring/        Exists from the start of a restore until it succeeds, or a node starts with its previous data.
 DATA/rollback-0.1/     The directory as release 0.1 left it. Deleted when the upgrade is finalized.
 """
 
@@ -33,7 +34,7 @@ from zdynamo.system.permissions import access_remedy
 LOCK = "lock"
 MEMBERSHIP = "membership.json"
 STORE_FORMAT = "store/FORMAT"
-DRAFT = "restoring"  # A restore prepares its files inside the data directory, which may be a mount point.
+RESTORING = "restoring"
 DISK_REMEDY = "free space or repair the disk, and restart the node"
 DELETION_WAIT_S = 1.0  # If deleting the rollback checkpoint delays closing for longer, the next start resumes it.
 
@@ -49,6 +50,13 @@ def in_use(path: Path) -> bool:
             return False
     except Timeout:
         return True
+
+
+def refuse_unfinished_restore(path: Path) -> None:
+    """Raise ConfigError if a restore into the directory has not succeeded. Call this before a node starts empty."""
+    if (path / RESTORING).exists():
+        remedy = f"repeat the restore, or delete {path / RESTORING} to start without the backup's data"
+        raise ConfigError(f"node.data: a restore into {path} did not finish: {remedy}")
 
 
 class DataDirectory:
@@ -81,10 +89,13 @@ class DataDirectory:
 
         Raises:
             ConfigError: The directory belongs to a later release, or to release 0.1 while a member still runs that.
+                Or it has no data because a restore did not finish.
             StoreDamaged: A file cannot be decoded.
         """
         store_format = self._read(STORE_FORMAT, read_format)
         directory_format, saved = self._read(MEMBERSHIP, decode_membership) or (0, SavedMembership())
+        if not saved.cluster:
+            refuse_unfinished_restore(self.path)
         self._needs_migration = directory_format == 1
         if self._needs_migration:
             require_old_members_stopped(saved)
@@ -108,7 +119,7 @@ class DataDirectory:
         elif is_store_v1(store):
             remedy = "restore both from the same copy"
             raise ConfigError(f"node.data: {self.path} has a store of zdynamo 0.1 without its {MEMBERSHIP}: {remedy}")
-        shutil.rmtree(self.path / DRAFT, ignore_errors=True)
+        shutil.rmtree(self.path / RESTORING, ignore_errors=True)
 
     def save(self, membership: SavedMembership) -> None:
         """Durably replace `membership.json`, in the format of the feature level in `membership.level.prepared`.

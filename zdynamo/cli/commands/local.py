@@ -102,6 +102,7 @@ def local(
     folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
     if not memory:
         check_folders(names, folder)
+        _check_restores(folder)
     flags = _shared_flags(config, key, settings, redis_port, slots)
     cluster = LocalCluster(
         nodes=len(names), port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
@@ -118,6 +119,15 @@ def local(
         note("stopped")
         if memory:
             shutil.rmtree(folder, ignore_errors=True)
+
+
+def _check_restores(folder: Path) -> None:
+    """Raise ConfigError after an unfinished restore, whose directories may have other names than the planned nodes."""
+    from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, refuse_unfinished_restore
+
+    for marker in sorted(folder.glob(f"*/{RESTORING}")):
+        if not marker.with_name(MEMBERSHIP).exists():
+            refuse_unfinished_restore(marker.parent)
 
 
 def _shared_flags(
