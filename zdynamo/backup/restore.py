@@ -11,7 +11,7 @@ from zdynamo.backup.manifest import Manifest, check_node
 from zdynamo.compat.directory_v1 import ROLLBACK
 from zdynamo.core.admin.checkpoints import prepare_new_cluster, prepare_rejoin
 from zdynamo.protocol.cluster import MemberRecord
-from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, DataDirectory
+from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, DataDirectory, protect_data
 from zdynamo.storage.rocksdb import RocksStore
 from zdynamo.system.durable import create_directory, sync_path, sync_tree
 
@@ -71,6 +71,7 @@ def _build_directory(
         )
     store.commit()
     store.close()
+    protect_data(draft)
     sync_tree(draft)
 
 

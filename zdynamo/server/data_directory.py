@@ -29,12 +29,13 @@ from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.server.log import Log
 from zdynamo.system.durable import create_directory, sync_path, write_atomically
 from zdynamo.system.machine import directory_id
-from zdynamo.system.permissions import access_remedy
+from zdynamo.system.permissions import access_remedy, deny_others, is_open_to_others
 
 LOCK = "lock"
 MEMBERSHIP = "membership.json"
 STORE_FORMAT = "store/FORMAT"
 RESTORING = "restoring"
+PRIVATE_PATTERNS = (MEMBERSHIP, "store", "store.*", "checkpoint", ROLLBACK)  # A salvage creates the `store.*` copies.
 DISK_REMEDY = "free space or repair the disk, and restart the node"
 DELETION_WAIT_S = 1.0  # If deleting the rollback checkpoint delays closing for longer, the next start resumes it.
 
@@ -57,6 +58,17 @@ def refuse_unfinished_restore(path: Path) -> None:
     if (path / RESTORING).exists():
         remedy = f"repeat the restore, or delete {path / RESTORING} to start without the backup's data"
         raise ConfigError(f"node.data: a restore into {path} did not finish: {remedy}")
+
+
+def protect_data(path: Path) -> bool:
+    """Close the node's files in a data directory to other users. Return False if they can still read some.
+
+    The directory itself keeps its mode, because it may belong to root, as a volume does, or have other contents.
+    """
+    entries = [entry for pattern in PRIVATE_PATTERNS for entry in path.glob(pattern)]
+    for entry in entries:
+        deny_others(entry)
+    return not (is_open_to_others(path) and any(map(is_open_to_others, entries)))
 
 
 class DataDirectory:
@@ -105,12 +117,14 @@ class DataDirectory:
         return saved
 
     def prepare(self, saved: SavedMembership, store: Store, log: Log) -> None:
-        """Check that the opened store belongs with the loaded membership, and migrate both if necessary.
+        """Protect the opened store, check that it belongs with the loaded membership, and migrate both if necessary.
 
         Raises:
             ConfigError: The store and `membership.json` do not belong together.
             StoreError: The migration failed. The next start resumes it.
         """
+        if not protect_data(self.path):
+            log.note("warning", "data.readable", {"path": str(self.path), "remedy": "chmod o-rwx"})
         if not saved.cluster and store.has_records():
             remedy = "restore that file, or use another directory"
             raise ConfigError(f"node.data: {self.path} contains records, but its membership.json is missing: {remedy}")

@@ -18,6 +18,7 @@ from zdynamo.server.server import Server
 from zdynamo.server.settings import sidecar_ports
 from zdynamo.server.supervisor import Program, Supervisor, listen, supervise
 from zdynamo.server.threads.router import NodeFailed
+from zdynamo.system.permissions import deny_others_new_files
 from zdynamo.system.processes import FILE_LIMIT_REMEDY, files_max, raise_file_limit, reduce_gc_frequency
 from zdynamo.system.stderr import queue_stderr
 
@@ -38,6 +39,7 @@ def run_node(config: Config, wake: socket.socket, sidecars: Sidecars) -> int:
     """
     stderr = queue_stderr()
     configure(config.log)
+    deny_others_new_files()
     raise_file_limit()
     if files_max() < FILES_MIN:
         raise ConfigError(f"only {files_max()} files may be open, and a node needs {FILES_MIN}: {FILE_LIMIT_REMEDY}")

@@ -1,7 +1,26 @@
-"""The remedy for a data directory that belongs to another user, as after a run with sudo or on a new volume."""
+"""Permissions of a node's files: keeping other users out, and the remedy if the node itself has no access."""
 
 import errno
 import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+
+
+def deny_others_new_files() -> None:
+    """Extend the umask, so that only the owner and the group can access the files that this process creates."""
+    previous = os.umask(stat.S_IRWXO)
+    os.umask(previous | stat.S_IRWXO)
+
+
+def deny_others(path: Path) -> None:
+    """Remove the access of all users but the owner and the group, if this user and the file system can."""
+    with suppress(OSError):
+        path.chmod(stat.S_IMODE(path.stat().st_mode) & ~stat.S_IRWXO)
+
+
+def is_open_to_others(path: Path) -> bool:
+    return path.exists() and bool(path.stat().st_mode & stat.S_IRWXO)
 
 
 def access_remedy(reason: str) -> str:

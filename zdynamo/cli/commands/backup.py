@@ -221,11 +221,15 @@ def _restore(
 ) -> None:
     """Validate every target directory, then restore the nodes. Raises: BackupError, Refused, WrongUsage."""
     from zdynamo.backup.restore import restore as restore_nodes
+    from zdynamo.server.data_directory import protect_data
 
     for target in nodes:
         _confirm_overwrite(target, force=force)
     with progress_bar("restoring", len(nodes)) as update:
         restore_nodes(path, manifest, nodes, cluster, done=lambda: update(advance=1), min_token=min_token)
+    for target in nodes:
+        if not protect_data(target):
+            note(f"warning: {target} is readable by all users: let its owner run chmod o-rwx on it")
 
 
 def _confirm_overwrite(target: Path, *, force: bool) -> None:
