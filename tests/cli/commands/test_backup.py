@@ -3,7 +3,9 @@
 import errno
 import json
 import os
+import pkgutil
 import shutil
+import signal
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -22,9 +24,12 @@ from zdynamo.backup.manifest import UNFINISHED, digest_of, read_manifest
 from zdynamo.core.membership.restored import backed_up
 from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.ring.layout import amended, first_layout
+from zdynamo.devtools.local_cluster import free_ports
+from zdynamo.errors import ConfigError
 from zdynamo.protocol.client import Checkpoint, CheckpointFile, CheckpointPart, CheckpointStepped, ReadCheckpoint
 from zdynamo.protocol.cluster import LayoutMember
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
+from zdynamo.server.data_directory import DataDirectory
 from zdynamo.storage.rocksdb import RocksStore
 
 CONFIG = """
@@ -370,6 +375,7 @@ def test_a_checkpoint_that_times_out_is_dropped_and_fails_the_backup(scripted, m
     done = cluster.run("backup backups")
 
     assert done.returncode == 1
+    assert "node a is unavailable" in done.stderr and "repeat the backup" in done.stderr
     assert [request.step for _, request in cluster.received(Checkpoint) if request.step != "make"] == ["hold", "drop"]
 
 
@@ -487,3 +493,74 @@ def test_the_last_backup_before_a_loss_is_kept_and_later_ones_are_pruned(monkeyp
 
     assert (second.returncode, good.exists(), first.exists()) == (0, True, False)
     assert f"kept {good}" in second.stderr
+
+
+@pytest.mark.parametrize("step", ["hold", "make"])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_an_interrupted_backup_releases_the_nodes(scripted, monkeypatch, request, number, step):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    previous = signal.signal(number, signal.default_int_handler)
+    request.addfinalizer(lambda: signal.signal(number, previous))
+    cluster = scripted(snapshot(description("a")))
+    cluster.responses[Checkpoint] = lambda _, asked: (
+        os.kill(os.getpid(), number) if asked.step == step else CheckpointStepped(ANY_ID)
+    )
+
+    done = cluster.run("backup backups")
+
+    assert (done.returncode, done.stderr.strip()) == (130, "")
+    assert cluster.received(Checkpoint)[-1][1].step == "drop"
+
+
+def restore_with_interrupt(monkeypatch, function, *flags):
+    """Interrupt a restore just after its first call of a function of `os` or `shutil`."""
+    original = pkgutil.resolve_name(function)
+
+    def interrupt(*arguments):
+        monkeypatch.setattr(function, original)
+        original(*arguments)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(function, interrupt)
+    assert run("restore", "backups", *flags).returncode == 130
+
+
+@pytest.mark.parametrize("function", ["shutil.copyfile", pytest.param("os.rename", marks=pytest.mark.slow)])
+def test_no_node_starts_empty_until_an_interrupted_restore_is_repeated(backup, monkeypatch, function):
+    for name in "abcd":
+        shutil.rmtree(name)
+
+    restore_with_interrupt(monkeypatch, function, "--data=.")
+
+    for name in "abc":
+        with pytest.raises(ConfigError, match="did not finish: repeat the restore"):
+            open_node(name)
+    assert run("restore", "backups", "--data=.").returncode == 0
+    assert not list(Path().glob("*/restoring"))
+
+
+def test_a_local_cluster_does_not_start_beside_an_unfinished_restore():
+    Path("restored/db1/restoring").mkdir(parents=True)
+
+    done = run("local", "--data=restored", f"--port={free_ports(3)}")
+
+    assert (done.returncode, "restored/db1 did not finish" in done.stderr) == (1, True)
+
+
+def test_an_interrupted_restore_keeps_the_existing_data(backup, monkeypatch):
+    before = files_in(Path("a"))
+
+    restore_with_interrupt(monkeypatch, "os.rename", "a", "--as=new", "--data=a", "--force")
+
+    assert files_in(Path("a")) == before
+    with closing(DataDirectory(Path("a"))) as directory:
+        assert directory.load().cluster
+
+
+def test_a_restore_into_an_open_directory_is_closed_to_other_users(backup):
+    Path("volume").mkdir()
+    Path("volume").chmod(0o777)
+
+    done = run("restore", "backups", "a", "--as=new", "--data=volume")
+
+    assert (done.stderr, Path("volume/store").stat().st_mode & 0o007) == ("", 0)

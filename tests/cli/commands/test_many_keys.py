@@ -1,14 +1,15 @@
 """`get` and `delete` with keys from standard input."""
 
 import json
+import shlex
 
 import pytest
-from support.cli import as_text, zdynamo
+from support.cli import Typed, as_text, zdynamo
 from support.deadlines import SETUP_MS
 from support.scripted_members import ANY_ID
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
-from zdynamo.protocol.client import Put, Refused
+from zdynamo.protocol.client import Delete, Get, Overloaded, Put, Refused
 
 
 @pytest.fixture
@@ -56,3 +57,54 @@ def test_a_delete_of_several_keys_prints_one_line_of_json_for_each(node):
 @pytest.mark.parametrize(("line", "output"), [("delete b", "OK\n"), ("delete z", "OK, the key did not exist\n")])
 def test_a_delete_of_one_key_reports_whether_it_existed(node, line, output):
     assert run(node, line).stdout == output
+
+
+@pytest.mark.parametrize(
+    ("line", "stdin", "kind"),
+    [
+        ("get -", b"a1\nb\n", Get),
+        ("dump", b"", Get),
+        ("delete -", b"a1\nb\n", Delete),
+        ("delete --all --yes", b"", Delete),
+        ("load", b'{"key": "a1", "value": 1}\n{"key": "b", "value": 1}\n', Get),
+        ("load", b'{"key": "a1", "value": 1}\n{"key": "b", "value": 1}\n', Put),
+    ],
+)
+def test_a_bulk_command_repeats_a_request_that_ran_out_of_time(node, line, stdin, kind):
+    failed = []
+
+    def respond(request):
+        if isinstance(request, kind) and request.key == b"b" and not failed:
+            failed.append(request)
+            return Overloaded(request.request, retry_after_ms=SETUP_MS)
+        return node.cluster.answer(request)
+
+    node.script = respond
+
+    assert (run(node, line, stdin).returncode, len(failed)) == (0, 1)
+
+
+def test_a_complete_deletion_prints_no_notice(node):
+    done = run(node, "delete --prefix a --yes")
+
+    assert (done.stdout, done.stderr) == ("2 keys deleted\n", "")
+
+
+def test_a_deletion_that_spares_a_key_prints_a_command_that_deletes_it(linearizable, request):
+    client = linearizable.client()
+    request.addfinalizer(client.close)
+    client.put_many({"a b/idle": 1, "a b/active": 1, "other": 1}, bucket="web")
+
+    class WritingDuringPrompt(Typed):
+        def readline(self, *_):
+            for number in range(20):  # The cutoff is only as precise as the clocks.
+                client.put("a b/active", number, bucket="web")
+            return "y\n"
+
+    flags = ["--bucket=web", f"--node={linearizable.addresses[0]}"]
+    done = as_text(zdynamo("delete", "--prefix=a b/", *flags, stdin=WritingDuringPrompt()))
+    listing, deletion = (shlex.split(each)[1:] for each in done.stderr.partition("run: ")[2].split("|"))
+    zdynamo(*deletion, stdin=zdynamo(*listing).stdout)
+
+    assert (done.returncode, "1 key remains" in done.stderr) == (0, True)
+    assert list(client.keys(bucket="web")) == [b"other"]

@@ -1,0 +1,102 @@
+"""A bulk command continues while it makes progress, and never repeats a write that could overwrite a later one."""
+
+import pytest
+from msgspec.structs import replace
+
+from zdynamo.client.api.bulk_sender import BulkSender
+from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put
+from zdynamo.client.engine.flow.limits import value_bytes_of
+from zdynamo.client.engine.outcomes import NOT_STARTED, DeadlinePassed
+from zdynamo.protocol.client import Done, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
+
+DEADLINE_MS = 5_000
+DONE = Done(UNSENT, b"", changed=True)
+TIMEOUT = DeadlinePassed(DEADLINE_MS, attempts=1, last="")
+GET = make_get("k", "b")
+DELETE = make_delete("k", "b")
+SMALL_PUT = make_put("k", ("text/plain", b"v"), "b")
+LARGE_PUT = replace(SMALL_PUT, value=bytes(2**20))
+
+
+class SlowCluster:
+    """Serves the requests of a batch one after the other, until its deadline."""
+
+    def __init__(self, cost_ms):
+        self.cost_ms = cost_ms
+        self.now_ms = 0
+        self.sent = []  # Each request with the time of its batch.
+
+    def send(self, requests):
+        return run(BulkSender(lambda: self.now_ms, DEADLINE_MS).send(requests), self.serve)
+
+    def serve(self, batch):
+        self.sent += [(self.now_ms, request) for request in batch.requests]
+        due_ms = self.now_ms + batch.deadline_ms
+        for request in batch.requests:
+            self.now_ms = min(due_ms, self.now_ms + self.cost_ms(request))
+            yield DONE if self.now_ms < due_ms else TIMEOUT
+
+
+def run(steps, serve):
+    try:
+        batch = next(steps)
+        while True:
+            batch = steps.send(list(serve(batch)))
+    except StopIteration as ended:
+        return ended.value
+
+
+def final_outcome(request, first, second):
+    """Return the outcome of a request whose batch makes progress, given the outcomes of its two copies."""
+    responses = iter([[DONE, first], [second]])
+    return run(BulkSender(lambda: 0, DEADLINE_MS).send([GET, request]), lambda _: next(responses))[1]
+
+
+@pytest.mark.parametrize("each", [GET, SMALL_PUT, DELETE])
+def test_requests_that_need_many_deadlines_all_succeed(each):
+    assert SlowCluster(lambda _: 100).send([each] * 1_000) == [DONE] * 1_000
+
+
+def test_large_writes_that_follow_small_ones_are_each_sent_once():
+    cluster = SlowCluster(lambda request: 1 + value_bytes_of(request) // 1_000)
+
+    outcomes = cluster.send([SMALL_PUT] * 200 + [LARGE_PUT] * 50)
+
+    assert (outcomes, len(cluster.sent)) == ([DONE] * 250, 250)
+
+
+def test_batches_grow_on_a_fast_cluster_and_shrink_when_it_slows_down():
+    cluster = SlowCluster(lambda _: 1 + cluster.now_ms // 2_000)
+
+    assert cluster.send([DELETE] * 8_000) == [DONE] * 8_000
+    assert len({at_ms for at_ms, _ in cluster.sent}) < 100
+
+
+def test_an_outage_fails_all_requests_within_two_deadlines():
+    cluster = SlowCluster(lambda _: 10**9)
+
+    assert cluster.send([LARGE_PUT] * 50) == [TIMEOUT] * 50
+    assert cluster.now_ms <= 2 * DEADLINE_MS
+
+
+def test_a_write_that_waits_keeps_its_expiry_time():
+    cluster = SlowCluster(lambda _: 1_000)
+
+    cluster.send([replace(LARGE_PUT, ttl_ms=60_000)] * 5)
+
+    assert {at_ms + put.ttl_ms for at_ms, put in cluster.sent} == {60_000}
+
+
+@pytest.mark.parametrize("failure", [NOT_STARTED, Overloaded(UNSENT, 1), QuorumNotMet(UNSENT, 2, 1)])
+def test_a_write_that_had_no_effect_is_repeated(failure):
+    assert final_outcome(SMALL_PUT, failure, DONE) == DONE
+
+
+@pytest.mark.parametrize("write", [SMALL_PUT, DELETE])
+@pytest.mark.parametrize("failure", [TIMEOUT, OutcomeUnknown(UNSENT, 2, 1), Refused(UNSENT, "invalid")])
+def test_a_write_that_is_invalid_or_may_be_applied_is_not_repeated(write, failure):
+    assert final_outcome(write, failure, DONE) == failure
+
+
+def test_a_delete_with_a_cutoff_is_repeated_and_counted():
+    assert final_outcome(replace(DELETE, cutoff_ms=1), TIMEOUT, replace(DONE, changed=False)) == DONE
