@@ -15,8 +15,6 @@ from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, DataDirectory, 
 from zdynamo.storage.rocksdb import RocksStore
 from zdynamo.system.durable import create_directory, sync_path, sync_tree
 
-DRAFT = f"{RESTORING}/draft"  # Inside the data directory, which may be a mount point.
-
 
 def restore(
     backup: Path,
@@ -41,21 +39,30 @@ def restore(
             stack.callback(DataDirectory(target).close)  # Lock the directory so that no node starts in it.
         for target in nodes:
             create_directory(target / RESTORING)  # It outlasts a failure, so that no node starts empty by mistake.
-            stack.callback(shutil.rmtree, target / DRAFT, ignore_errors=True)
+            stack.callback(_empty_draft, target / RESTORING)
         for target, node in nodes.items():
-            _build_directory(target / DRAFT, backup, manifest, node, cluster, min_token=min_token)
+            _build_directory(target / RESTORING, backup, manifest, node, cluster, min_token=min_token)
             done()
         _swap_all(list(nodes))
         for target in nodes:
             shutil.rmtree(target / RESTORING, ignore_errors=True)
 
 
+def _empty_draft(draft: Path) -> None:
+    """Delete the contents of a draft, but keep its directory, which marks the restore as unfinished."""
+    for entry in list(draft.glob("*")):
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry, ignore_errors=True)
+        else:
+            entry.unlink()
+
+
 def _build_directory(
     draft: Path, backup: Path, manifest: Manifest, node: MemberRecord, cluster: str, *, min_token: int
 ) -> None:
     check_node(backup, manifest, node, scratch=draft.parent)
-    shutil.rmtree(draft, ignore_errors=True)
-    (draft / "store").mkdir(parents=True)
+    _empty_draft(draft)
+    (draft / "store").mkdir()
     for name in manifest.files[node.id]:
         shutil.copyfile(backup / node.id / name, draft / "store" / name)
     folder = DataDirectory(draft)
@@ -76,14 +83,14 @@ def _build_directory(
 
 
 def _swap_all(targets: list[Path]) -> None:
-    """Replace the contents of each data directory with the files restored into `DRAFT`. On failure, undo all steps.
+    """Replace the contents of each data directory with the files in `RESTORING`. On failure, undo all steps.
 
     `membership.json` is removed first and installed last. A node refuses to start with records and no membership, so
     a crash cannot pair a store with the wrong identity.
     """
     with ExitStack() as undo:
         for target in targets:
-            draft = target / DRAFT
+            draft = target / RESTORING
             old = [(target / name, draft / f"{name}.before") for name in (MEMBERSHIP, "store", ROLLBACK)]
             new = [(draft / name, target / name) for name in ("store", MEMBERSHIP)]
             for source, destination in [move for move in old if move[0].exists()] + new:

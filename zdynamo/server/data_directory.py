@@ -34,7 +34,7 @@ from zdynamo.system.permissions import access_remedy, deny_others, is_open_to_ot
 LOCK = "lock"
 MEMBERSHIP = "membership.json"
 STORE_FORMAT = "store/FORMAT"
-RESTORING = "restoring"
+RESTORING = "restoring"  # A restore prepares its files inside the data directory, which may be a mount point.
 PRIVATE_PATTERNS = (MEMBERSHIP, "store", "store.*", "checkpoint", ROLLBACK)  # A salvage creates the `store.*` copies.
 DISK_REMEDY = "free space or repair the disk, and restart the node"
 DELETION_WAIT_S = 1.0  # If deleting the rollback checkpoint delays closing for longer, the next start resumes it.
