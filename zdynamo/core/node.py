@@ -221,7 +221,8 @@ class Node:
         dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin, direct_reads)
         catch_up = CatchUp(context, on_peer_round, self._stale_registers)
         return [
-            replica_handlers, dispatcher, direct_reads, self._proposer, Acceptor(context, on_peer_round),
+            replica_handlers, dispatcher, direct_reads, self._proposer,
+            Acceptor(context, on_peer_round, self._proposer.takeover),
             catch_up, Recovery(context, catch_up), Voters(context),
             ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip

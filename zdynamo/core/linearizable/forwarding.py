@@ -1,15 +1,15 @@
 """Forwarding of a linearizable request to the owner that should propose it.
 
 A late request is no reason to try the next owner: if all nodes are slow, a second proposer only outbids the first. The
-forwarding node pings the owners instead, and moves on from one that *lags* behind a majority (`peers/round_trips.py`).
-It also moves on after half of the remaining time, because an owner can answer pings without reaching a majority.
-
-A slow disk delays pongs. A delay that this node's own disk would also cause does not count as lag.
+forwarding node pings the owners instead, and moves on from one that *lags* behind a majority (`peers/round_trips.py`)
+by more than its work explains (`takeover.py`). It also moves on after half of the remaining time, because an owner can
+answer pings without reaching a majority.
 """
 
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.forwarding import ROUND_TRIPS, Coordinate, Forwarding, Forwards
 from zdynamo.core.events import Effect
+from zdynamo.core.linearizable.takeover import TakeoverRule
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.protocol.cluster import NodeId
 
@@ -22,19 +22,22 @@ class ProposerForwarding(Forwarding):
 
     is_linearizable = True
     owners: tuple[NodeId, ...] = ()
+    value_bytes = 0  # The size of the key's stored or new value, whichever is larger.
     is_relayed = False  # The first candidate is only asked to find the proposer.
 
 
 class ProposerForwards(Forwards):
     """The linearizable requests that this node has forwarded."""
 
-    def __init__(self, context: NodeContext, coordinate: Coordinate) -> None:
+    def __init__(self, context: NodeContext, coordinate: Coordinate, takeover: TakeoverRule) -> None:
         super().__init__(context, coordinate)
+        self._takeover = takeover
         self._watched: list[ProposerForwarding] = []  # The requests that may have another candidate, oldest first.
         self._timer = context.timers.add(self._recheck)
 
     def begin(self, operation: Forwarding, candidates: list[NodeId]) -> list[Effect]:
         assert isinstance(operation, ProposerForwarding)
+        self._counters["requests.forwarded"] += 1
         self._watched.append(operation)
         self._timer.by(self._step.now_ms + RECHECK_MS_MIN)
         return super().begin(operation, candidates) + self.ping(operation.owners)
@@ -44,12 +47,22 @@ class ProposerForwards(Forwards):
         excluded = self._peer_timeouts.lost | self._placement.suspects | {self._placement.me}
         return [owner for owner in owners if owner not in excluded and not self._placement.is_down(owner)]
 
-    def prompt_peers(self, owners: tuple[NodeId, ...]) -> list[NodeId]:
-        """Return the available peers that do not lag behind a majority of the owners, in order."""
+    def prompt_peers(self, operation: ProposerForwarding) -> list[NodeId]:
+        """Return the available owners of a request that lag by no more than their work explains, in order."""
+        return self._select_prompt(operation, self._lags_ms(operation.owners))
+
+    def _lags_ms(self, owners: tuple[NodeId, ...]) -> dict[NodeId, int]:
+        """Return how far each available peer lags behind a majority of the owners."""
         peers = self.available_peers(owners)
         needed = majority_of(owners) - (self._placement.me in owners)
-        lagging = self._round_trips.lagging(peers, needed, allowed_ms=self._store.syncs.pong_delay_ms)
-        return [peer for peer in peers if peer not in lagging]
+        return {peer: self._round_trips.lag_ms(peer, peers, needed) for peer in peers}
+
+    def _select_prompt(self, operation: ProposerForwarding, lags_ms: dict[NodeId, int]) -> list[NodeId]:
+        return [
+            peer
+            for peer, lag_ms in lags_ms.items()
+            if not lag_ms or self._takeover.excuse(peer, lag_ms, operation.value_bytes, operation.message.deadline_ms)
+        ]
 
     def ping(self, owners: tuple[NodeId, ...]) -> list[Effect]:
         """Refresh the measurements that `prompt_peers` compares."""
@@ -62,9 +75,10 @@ class ProposerForwards(Forwards):
             return []
         self._timer.by(self._step.now_ms + max(RECHECK_MS_MIN, (self._step.now_ms - watched[-1].arrived_at_ms) // 4))
         replica_sets = dict.fromkeys(each.owners for each in watched)
-        prompt = {owners: self.prompt_peers(owners) for owners in replica_sets}
+        lags_ms = {owners: self._lags_ms(owners) for owners in replica_sets}
         effects = [ping for owners in replica_sets for ping in self.ping(owners)]
-        for operation in [each for each in watched if each.waiting.isdisjoint(prompt[each.owners])]:
+        stalled = [each for each in watched if each.waiting.isdisjoint(self._select_prompt(each, lags_ms[each.owners]))]
+        for operation in stalled:
             effects += self.on_timeout(operation)
         return effects
 

@@ -56,7 +56,7 @@ class LinearizableRequests(Service):
         super().__init__(context)
         self._proposer = proposer
         self._direct_reads = direct_reads
-        self._forwards = ProposerForwards(context, self._take_over)
+        self._forwards = ProposerForwards(context, self._take_over, proposer.takeover)
 
     def begin(
         self, origin: Origin, message: DataRequest, key: bytes, partition: int, due_ms: int, hops: int
@@ -101,8 +101,8 @@ class LinearizableRequests(Service):
         placement = self._placement
         owners = placement.readers[command.partition]
         earlier = owners[: owners.index(placement.me)]
-        if prompt := [peer for peer in self._forwards.prompt_peers(owners) if peer in earlier]:
-            forwarding = self._new_forwarding(command, message, hops)
+        forwarding = self._new_forwarding(command, message, hops)
+        if prompt := [peer for peer in self._forwards.prompt_peers(forwarding) if peer in earlier]:
             return self._forwards.begin(forwarding, [*prompt, placement.me])
         states = [placement.members[owner].state for owner in earlier if owner in placement.members]
         relayed = command.relay(command) if command.relay and "unreachable" in states else []
@@ -110,10 +110,10 @@ class LinearizableRequests(Service):
 
     def _relay(self, message: DataRequest, hops: int, command: Command) -> list[Effect]:
         """Let another owner choose the proposer of a command. Return [] if none is available."""
-        peers = self._forwards.prompt_peers(self._placement.readers[command.partition])
+        forwarding = self._new_forwarding(command, message, hops)
+        peers = self._forwards.prompt_peers(forwarding)
         if not peers or self._step.now_ms >= command.deadline_at_ms:
             return []
-        forwarding = self._new_forwarding(command, message, hops)
         forwarding.is_relayed = True
         return self._forwards.begin(forwarding, [*peers, self._placement.me])
 
@@ -127,15 +127,16 @@ class LinearizableRequests(Service):
         if not candidates:
             reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
             return answer(command.origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))
-        candidates = self._forwards.prompt_peers(owners) or candidates
         forwarding = self._new_forwarding(command, message, hops)
+        candidates = self._forwards.prompt_peers(forwarding) or candidates
         return self._forwards.begin(forwarding, candidates)
 
     def _new_forwarding(self, command: Command, message: DataRequest, hops: int) -> ProposerForwarding:
-        self._counters["requests.forwarded"] += 1
         owners = self._placement.readers[command.partition]
         forwarding = ProposerForwarding(command.origin, message, hops, command.deadline_at_ms)
         forwarding.owners = owners
+        if self._proposer.can_propose(command.partition):  # Any other node can only pass the request to an owner.
+            forwarding.value_bytes = max(forwarding.size, len(self._replica.fetch(command.key)))
         forwarding.may_be_stored = command.may_be_applied
         if self._placement.me in owners:  # Bypassing an owner is futile if its vote is needed.
             forwarding.has_timeout = len(self._forwards.available_peers(owners)) >= majority_of(owners)

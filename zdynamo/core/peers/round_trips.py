@@ -7,7 +7,7 @@ A peer's *delay* is the part of a ping above the lowest round trip to its zone. 
 that of other peers, so a delay that all peers share, as under overload, makes none lag.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from zdynamo.core.component import Component
@@ -78,12 +78,6 @@ class RoundTrips(Component):
                 pings.append(Send(peer, Ping(0, now_ms)))
         return pings
 
-    def lagging(self, peers: Sequence[NodeId], needed: int, *, allowed_ms: int = 0) -> list[NodeId]:
-        """Return the peers that lag behind `needed` others by more than `allowed_ms`. `probe` keeps this current."""
-        if not 0 < needed < len(peers):
-            return []
-        return [peer for peer in peers if self._count_faster(peer, peers, allowed_ms) >= needed]
-
     def is_outlier(self, peer: NodeId) -> bool:
         """Return True if a peer is slow while at least half of the others are not, and it lags behind one of those."""
         if peer not in self.far_ms or not self._is_slow(peer):
@@ -91,17 +85,24 @@ class RoundTrips(Component):
         others = [other for other in self._samples_ms if other != peer and not self._placement.is_down(other)]
         healthy = [other for other in others if not self._is_slow(other)]
         # A large cluster pings few peers at a time, so one recent ping must suffice to show that not all have slowed.
-        return 2 * len(healthy) >= len(others) and self._count_faster(peer, healthy, self._slow_ms) > 0
+        return 2 * len(healthy) >= len(others) and self.lag_ms(peer, healthy, needed=1) > self._slow_ms
 
-    def _count_faster(self, peer: NodeId, others: Iterable[NodeId], allowed_ms: int) -> int:
-        """Count the peers that are far less delayed. Their pings must be as recent, because all may have slowed."""
+    def lag_ms(self, peer: NodeId, others: Iterable[NodeId], needed: int) -> int:
+        """Return how far a peer lags behind `needed` of the others, or 0. `probe` keeps this current.
+
+        Their pings must be as recent as the peer's, because all may have slowed.
+        """
         ping = self._slowest_ping(peer)
-        excess_ms = ping.duration_ms - allowed_ms - near_limit_ms(self.usual_ms(peer))
+        excess_ms = ping.duration_ms - near_limit_ms(self.usual_ms(peer))
         if excess_ms <= 0:
             return 0
         recent = [other for other in others if other != peer and self._last_ping(other).sent_at_ms >= ping.sent_at_ms]
-        delays_ms = [self._slowest_ping(other).duration_ms - self.usual_ms(other) for other in recent]
-        return sum(2 * delay_ms < excess_ms for delay_ms in delays_ms)
+        delays_ms = sorted(self.delay_ms(other) for other in recent)
+        return max(0, excess_ms - 2 * delays_ms[needed - 1]) if 0 < needed <= len(delays_ms) else 0
+
+    def delay_ms(self, peer: NodeId) -> int:
+        """Return the part of a peer's latest ping that its distance does not explain."""
+        return self._slowest_ping(peer).duration_ms - self.usual_ms(peer)
 
     def usual_ms(self, peer: NodeId) -> int:
         """Return the lowest round trip to any node of the peer's zone."""

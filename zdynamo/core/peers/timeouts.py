@@ -36,6 +36,7 @@ class PeerTimeouts(Component):
     def __init__(self, step: Step, replica_timeout_ms: int) -> None:
         super().__init__(step)
         self.lost: set[NodeId] = set()  # Members that have sent nothing since their connection broke.
+        self.heard_at_ms: dict[NodeId, int] = {}  # When each member's latest frame arrived.
         self.round_trips = RoundTrips(step, slow_ms=replica_timeout_ms)
         self._timeout_ms = replica_timeout_ms
         self.requests = 0  # Number of requests that this node has admitted.
@@ -48,6 +49,7 @@ class PeerTimeouts(Component):
         """Forget former members, and the latency of members that are down: only their responses could lower it."""
         self.lost.intersection_update(placement.members)
         placement.drop_former_members(self._timeouts)
+        placement.drop_former_members(self.heard_at_ms)
         self._peak_ms = {peer: peak_ms for peer, peak_ms in self._peak_ms.items() if not placement.is_down(peer)}
         if not self._peak_ms:
             self.quick_ms = self._timeout_ms // 2
@@ -55,6 +57,7 @@ class PeerTimeouts(Component):
     def on_frame(self, peer: NodeId, messages: Iterable[PeerMessage]) -> None:
         """Mark a peer as connected, and reset its timeout count if `messages` include a replica response."""
         self.lost.discard(peer)
+        self.heard_at_ms[peer] = self._step.now_ms
         if peer in self._timeouts and any(isinstance(message, RESPONSES) for message in messages):
             del self._timeouts[peer]
 

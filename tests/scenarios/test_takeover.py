@@ -1,0 +1,150 @@
+"""A busy owner keeps its linearizable partitions, and a faulty one loses them promptly under the same load."""
+
+import pytest
+from support.scenarios import request_id, send_request
+
+from zdynamo.keyspace import partition_of
+from zdynamo.protocol.client import Mutate, Mutated
+from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.simulation.checks.register_invariants import all_vote
+from zdynamo.simulation.network import between
+from zdynamo.simulation.simulator import Simulation
+
+PARTITIONS = 4
+KEYS = [b"%d" % number for number in range(400)]
+
+
+class Cluster:
+    """Three nodes that hold their terms. `first`, `second` and `third` are the owners of `keys`, in order."""
+
+    def __init__(self):
+        simulation = self.simulation = Simulation(0, n=3, partitions=PARTITIONS, min_members=3)
+        simulation.buckets = (ClusterBucket(Bucket("exact"), "linearizable", state="creating"),)
+        simulation.start("a")
+        simulation.start("b", "a")
+        simulation.start("c", "a")
+        nodes = simulation.nodes.values()
+        simulation.run_until(lambda: all(node.view and node.view.layout.has_linearizable("active") for node in nodes))
+        simulation.run_until(lambda: not any(all_vote(simulation)))
+        self.first, self.second, self.third = self._owners(KEYS[0])
+        self.keys = [key for key in KEYS if self._owners(key) == self._owners(KEYS[0])]
+        self.key_of_second = next(key for key in KEYS if self._owners(key)[0] == self.second)
+        for key in KEYS[:16]:
+            self.call("a", key)
+
+    @property
+    def claims(self):
+        return sum(node.node.counters["linearizable.claims"] for node in self.simulation.nodes.values())
+
+    def call(self, name, key, **fields):
+        """Complete a write, and return its latency."""
+        began_ms = self.simulation.time_ms
+        assert type(send_request(self.simulation, name, self._write(key, **fields))) is Mutated
+        return self.simulation.time_ms - began_ms
+
+    def hedge(self, **fields):
+        return self.call(self.second, self.keys[0], **fields)
+
+    def delay_commits(self, names, delay_ms):
+        """Keep these nodes from reading their input after each write, as a long turn does."""
+        for name, disk in self.simulation.disks.items():
+            disk.slow_ms = (delay_ms, delay_ms) if name in names else (0, 0)
+
+    def load_all_owners(self):
+        """Make a ballot of the second owner wait for about 80 ms."""
+        self.delay_commits([self.first, self.third], 80)
+        self.call(self.second, self.key_of_second)
+        self.delay_commits([], 0)
+        self.simulation.run(15)
+
+    def load_first_owner(self):
+        """Let the first owner propose 80 writes in one turn."""
+        self.stall_first_owner(10)
+        for key in self.keys[2:82]:
+            self.simulation.request(self.first, self._write(key), lambda _: None)
+        self.simulation.run(30)
+
+    def store_large_value(self, mib=3):
+        self.call(self.first, self.keys[0], value=bytes(mib * 2**20))
+        self.simulation.run(3_000)
+
+    def stall_first_owner(self, for_ms):
+        self.delay_commits([self.first], for_ms)
+        self.simulation.request(self.first, self._write(self.keys[1]), lambda _: None)
+        self.simulation.run(4)
+        self.delay_commits([], 0)
+
+    def _write(self, key, value=b"v", deadline_ms=5_000):
+        issued_ms = self.simulation.now("a").wall_ms
+        return Mutate(request_id(), "", deadline_ms, "exact", key, "put", issued_ms, value=value)
+
+    def _owners(self, key):
+        node = self.simulation.nodes["a"]
+        partition = partition_of(b"exact", key, PARTITIONS, grouped=())
+        return [node.members[owner] for owner in node.node.placement.readers[partition]]
+
+
+def claims_after_a_long_turn(cluster):
+    before = cluster.claims
+    cluster.stall_first_owner(65)
+    cluster.hedge()
+    return cluster.claims - before
+
+
+def idle_failover_ms():
+    cluster = Cluster()
+    cluster.simulation.nodes[cluster.first].pause()
+    return cluster.hedge()
+
+
+@pytest.mark.parametrize("work", [Cluster.load_all_owners, Cluster.load_first_owner, Cluster.store_large_value])
+def test_a_delay_that_the_work_explains_causes_no_claim(work):
+    cluster = Cluster()
+    work(cluster)
+
+    assert claims_after_a_long_turn(cluster) == 0
+
+
+def test_work_that_has_ended_explains_no_delay():
+    cluster = Cluster()
+    cluster.load_all_owners()
+    cluster.simulation.run(2_000)
+
+    assert claims_after_a_long_turn(cluster) > 0
+
+
+def test_a_request_with_a_short_deadline_leaves_a_frozen_owner_in_time():
+    cluster = Cluster()
+    cluster.store_large_value()
+    cluster.simulation.nodes[cluster.first].pause()
+
+    assert cluster.hedge(deadline_ms=100) < 100
+
+
+def test_a_queue_does_not_delay_the_takeover_from_a_frozen_owner():
+    cluster = Cluster()
+    cluster.load_all_owners()
+    cluster.simulation.nodes[cluster.first].pause()
+    cluster.simulation.run(80)  # A client waits at least for its usual latency before it hedges.
+
+    assert cluster.hedge() <= 1.2 * idle_failover_ms()
+
+
+def test_no_request_waits_for_an_owner_that_another_request_has_found_faulty():
+    cluster = Cluster()
+    cluster.store_large_value()
+    cluster.simulation.nodes[cluster.first].pause()
+
+    failover_ms = cluster.call(cluster.second, cluster.keys[1])
+
+    assert cluster.hedge() < failover_ms
+
+
+def test_a_large_value_does_not_keep_requests_at_an_owner_that_is_always_slow():
+    cluster = Cluster()
+    cluster.store_large_value(mib=6)
+    links = between([cluster.first], [cluster.second, cluster.third])
+    cluster.simulation.network.slow.update(dict.fromkeys(links, (80, 80)))
+    cluster.simulation.run(3_000)
+
+    assert cluster.hedge() < 2 * 80

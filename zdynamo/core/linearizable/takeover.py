@@ -1,0 +1,60 @@
+"""Decides whether an owner that lags is busy or faulty: a delay that the work explains is no fault.
+
+A needless takeover is expensive, because the first get of each key in a new term is a write. All owners of a key do
+about the same work, so a node estimates a peer's work from its own: the wait for its disk or in the queue of ballots,
+plus the time to store the key's value. Three limits keep failover fast:
+
+- An owner that works through a queue keeps sending messages, so a queue does not explain a longer silence. A client
+  hedges only after its own peak latency, by which time a frozen owner has usually been silent for that long.
+- Queues and values explain at most `DEADLINE_SHARE` of a request's time.
+- They explain nothing for an owner that is known to be faulty. Otherwise the load of a takeover would undo it.
+"""
+
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.protocol.client import RETRY_MS_MIN
+from zdynamo.protocol.cluster import NodeId
+
+QUEUE_MS_MAX = 125  # Beyond this, a busy owner is treated as a slow one.
+DEADLINE_SHARE = 0.25
+PROPOSAL_MS = 2  # Assumed delay for each ballot of a bundle. A ping can wait for two bundles.
+PROPOSED_BYTES_PER_MS = 32 * 2**10  # Assumed speed at which a proposer encodes and fsyncs a value.
+QUEUE_DECAY = 20  # The peak wait in the queue falls by 1 ms in this many milliseconds.
+FAULT_KEPT_MS = 1_000  # Long enough for three pings to show that a slow owner is an outlier.
+
+
+class TakeoverRule(Service):
+    """This node's estimate of the work that delays its peers."""
+
+    def __init__(self, context: NodeContext) -> None:
+        super().__init__(context)
+        self._busy_until_ms = 0  # When the peak wait in the queue has decayed to zero.
+        self._faulty_until_ms: dict[NodeId, int] = {}
+
+    def on_vote(self, voter: NodeId, latency_ms: int) -> None:
+        """Record how long a ballot has waited for a vote that its quorum needed. Distance is not work."""
+        self._record_queue(latency_ms - self._round_trips.usual_ms(voter))
+
+    def on_bundle(self, ballots: int) -> None:
+        """Record the length of a peer's queue, which this node cannot time if it proposes nothing itself."""
+        self._record_queue(ballots * PROPOSAL_MS)
+
+    def _record_queue(self, queue_ms: int) -> None:
+        self._busy_until_ms = max(self._busy_until_ms, self._step.now_ms + QUEUE_DECAY * min(queue_ms, QUEUE_MS_MAX))
+
+    def excuse(self, peer: NodeId, lag_ms: int, value_bytes: int, deadline_ms: int) -> bool:
+        """Return True if a request should stay with a peer that lags by `lag_ms`. Remember a lag that is a fault."""
+        if lag_ms <= self._store.syncs.pong_delay_ms:
+            return True
+        delay_ms = self._round_trips.delay_ms(peer)  # Unlike the lag, it includes the queueing that all peers share.
+        work_ms = self._queue_ms(peer) + value_bytes // PROPOSED_BYTES_PER_MS
+        if delay_ms > work_ms or self._round_trips.is_outlier(peer):
+            self._placement.drop_former_members(self._faulty_until_ms)
+            self._faulty_until_ms[peer] = self._step.now_ms + FAULT_KEPT_MS
+        return self._step.now_ms >= self._faulty_until_ms.get(peer, 0) and delay_ms <= DEADLINE_SHARE * deadline_ms
+
+    def _queue_ms(self, peer: NodeId) -> int:
+        """Return the longest likely wait in the queue, or 0 if the peer has been silent for too long to be busy."""
+        peak_ms = max(0, self._busy_until_ms - self._step.now_ms) // QUEUE_DECAY
+        queue_ms = peak_ms + min(peak_ms, RETRY_MS_MIN)  # A client adds this margin to its own peak.
+        silence_ms = self._step.now_ms - self._peer_timeouts.heard_at_ms.get(peer, 0)
+        return queue_ms if silence_ms <= queue_ms else 0
