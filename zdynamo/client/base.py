@@ -67,8 +67,9 @@ class BaseClient(Generic[V, N]):
             cluster: The required cluster ID. If empty, the client uses the first cluster that it reaches.
             hedge_after_ms: Shortens the delay after which a pending get in an ordinary bucket may also be sent to a
                 second node. By default, the delay follows the nodes' measured latency.
-            token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Space-separated tokens
-                are tried in order, and `none` selects an unencrypted connection.
+            token: The access token for a cluster that has a key. Defaults to `ZDYNAMO_TOKEN`. Of several
+                space-separated tokens, the client uses the first that matches a node's key, even if it has expired.
+                `none` selects an unencrypted connection.
             context: A shared ZeroMQ context, for `inproc://` addresses. It is not used after a fork.
             tracing: True to open an OpenTelemetry span per key request or batch with the global TracerProvider, or the
                 provider to use. The span is a child of the current span and the parent of the nodes' spans.
