@@ -115,13 +115,13 @@ def _replica_row(replica: ReplicaSummary, numbers: dict[str, int]) -> tuple[obje
 
 
 def _sibling_row(sibling: SiblingSummary) -> tuple[object, ...]:
-    expires = _time(sibling.expires_ms) if sibling.expires_ms else "-"
+    expires = format_time(sibling.expires_ms) if sibling.expires_ms else "-"
     kind, content, size = "tombstone", "-", "-"
     if not sibling.tombstone:
         kind = "expired" if 0 < sibling.expires_ms <= time.time() * 1000 else "value"
         content, size = TYPES.get(sibling.content_type, sibling.content_type), str(sibling.size)
     identity = _short_dot(sibling.dot) if sibling.version is None else sibling.version
-    written = _time(sibling.written_ms) if sibling.written_ms else "-"
+    written = format_time(sibling.written_ms) if sibling.written_ms else "-"
     return (identity, kind, sibling.element or content, size, written, expires)
 
 
@@ -134,7 +134,7 @@ def _short_dot(dot: str) -> str:
     return f"{actor[:ACTOR_DIGITS]}.{rest}"
 
 
-def _time(wall_ms: int) -> str:
+def format_time(wall_ms: int) -> str:
     try:
         moment = datetime.fromtimestamp(wall_ms / 1000, UTC)
     except (ValueError, OverflowError, OSError):
