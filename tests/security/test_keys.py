@@ -7,7 +7,7 @@ import pytest
 from support.secured import KEY, SECRET, key_file
 
 from zdynamo.errors import ConfigError
-from zdynamo.security.keys import ClusterKey, read_keys, readable_by_all, write_key
+from zdynamo.security.keys import ClusterKey, read_keys, readable_by_all, security_digest, write_key
 
 
 def test_a_new_key_file_is_private_and_never_overwritten(tmp_path: Path) -> None:
@@ -97,3 +97,12 @@ def test_a_key_file_is_exposed_only_if_every_user_can_read_it(tmp_path, mode, is
     Path(path).chmod(mode)
 
     assert (readable_by_all(path), readable_by_all("none")) == (is_exposed, False)
+
+
+def test_the_digest_depends_on_the_order_of_keys_and_on_the_set_of_revoked_names() -> None:
+    old, new = ClusterKey(bytes(32)), ClusterKey(bytes(range(32)))
+    keyrings = [(None,), (None, old), (old, None), (old,), (old, new), (new, old), (new,)]
+
+    assert len({security_digest(keys, []) for keys in keyrings}) == len(keyrings)
+    assert security_digest((old,), ["a", "b"]) == security_digest((old,), ["b", "a", "a"])
+    assert security_digest((old,), ["a", "b"]) != security_digest((old,), ["a"])

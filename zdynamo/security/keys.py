@@ -81,6 +81,12 @@ def read_keys(paths: Iterable[str], option: str) -> Keyring:
     return keys or (None,)
 
 
+def security_digest(keys: Keyring, revoked: Iterable[str]) -> int:
+    """Return a 32-bit digest of the ordered keys and the set of revoked names, or 0 if there is no key."""
+    settings = [key and key.clients.public for key in keys], sorted(set(revoked))
+    return int.from_bytes(_hash(ascii(settings).encode(), digest_size=4)) if any(keys) else 0
+
+
 def readable_by_all(path: str) -> bool:
     """Return True if the file is world-readable. Group access is ignored, because mounted secrets often need it."""
     return path != PLAIN and bool(os.stat(path).st_mode & 0o004)

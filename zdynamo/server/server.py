@@ -24,6 +24,7 @@ from zdynamo.core.node import Node
 from zdynamo.core.store import Store
 from zdynamo.errors import StoreError
 from zdynamo.security.curve import serve, set_curve_client
+from zdynamo.security.keys import security_digest
 from zdynamo.security.tokens import credentials_of, visitor_token
 from zdynamo.server.auth import Authorizer
 from zdynamo.server.clock import now
@@ -130,6 +131,7 @@ class Server:
             generation=saved.generation, machine_boot=machine_boot(), place=directory.place,
             buckets=buckets_of(config),
         )  # fmt: skip
+        node.counters["security.digest"] = security_digest(self._keys, config.security.revoked)
         store.commit()  # This must precede the membership saving its next generation.
         membership = Membership(
             saved=saved, profile=profile_of(config, self._name, self.addresses), timing=timing_of(config),

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from support.scripted_members import with_member
 from support.snapshots import description, snapshot
 
-from zdynamo.cli.commands.status import _details
+from zdynamo.cli.commands.status import _details, show_cluster
 from zdynamo.protocol.statistics import HintsHeld, RoundTrip
 
 
@@ -54,3 +54,13 @@ def test_the_argument_selects_the_cluster_or_one_node(scripted, line, code, firs
     done = scripted(snapshot(description("a", notices=("slow",)), "down", down="b")).run(line)
 
     assert (done.returncode, [each.split(" | ")[0] for each in done.stdout.splitlines()]) == (code, first_cells)
+
+
+def test_nodes_with_different_security_settings_are_named_but_older_nodes_are_not(capsys) -> None:
+    a, b = description("a", security__digest=1), description("b", security__digest=1)
+
+    show_cluster(snapshot(a, b, description("c")))
+    assert "warning" not in capsys.readouterr().out
+
+    show_cluster(snapshot(a, b, description("c", security__digest=0)))
+    assert "keys or revoked tokens differ between (a, b) and (c)" in capsys.readouterr().out

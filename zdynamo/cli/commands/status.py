@@ -103,7 +103,7 @@ def status(
 
 
 def show_cluster(snapshot: ClusterSnapshot) -> None:
-    """Print the tables of nodes and zones, the rebalance and the warning about zones."""
+    """Print the tables of nodes and zones, the rebalance and the warnings about zones and security settings."""
     zones, members = summarize_zones(snapshot), sorted(snapshot.members, key=lambda member: member.record.zone)
     placement: dict[str, list[object]] = {}  # The columns that only some clusters need.
     if zones:
@@ -120,6 +120,18 @@ def show_cluster(snapshot: ClusterSnapshot) -> None:
         show_line(summarize_rebalance(change))
     if warning := zone_warning(snapshot.topology):
         show_line(f"warning: {warning}")
+    if len(groups := _security_groups(snapshot)) > 1:
+        remedy = "give all nodes the same security.keys and security.revoked"
+        show_line(f"warning: keys or revoked tokens differ between {' and '.join(groups)}: {remedy}")
+
+
+def _security_groups(snapshot: ClusterSnapshot) -> list[str]:
+    """Group the names of the nodes by their keys and revoked tokens, which nodes before 0.10 do not report."""
+    names: dict[int, list[str]] = {}
+    for node in snapshot.descriptions.values():
+        if "security.digest" in node.counters:
+            names.setdefault(node.counters["security.digest"], []).append(node.name)
+    return [f"({', '.join(group)})" for group in names.values()]
 
 
 def _zone_row(zone: Zone) -> tuple[object, ...]:

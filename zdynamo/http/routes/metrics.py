@@ -203,6 +203,7 @@ METRICS: dict[str, Metric] = {
     "clock.offset_ms": Metric(
         "clock_offset_seconds", "Absolute difference between the clocks of this node and its median peer.", per=1000
     ),
+    "security.digest": Metric("security_digest", "A digest of the keys and revoked tokens, which nodes must share."),
     "peers.unreachable": Metric(*LOST, {"why": "lost"}),
     "peers.full": Metric(*LOST, {"why": "queue_full"}),
     "frames.taken": Metric(*RECEIVED, {"from": "peers"}),
@@ -353,7 +354,8 @@ def _requests(statistics: Statistics) -> Iterator[Family]:
         for of in statistics.requests
         for outcome, count in sorted((dict.fromkeys(FAILED, 0) | of.outcomes).items())
     ]
-    yield _family("requests_total", "Client requests received by this node, by outcome.", outcomes)
+    about = "Client requests received by this node, by outcome. The kind `other` has only denied requests."
+    yield _family("requests_total", about, outcomes)
     about = "Time from a request's earliest possible arrival to its response, unless refused or overloaded."
     durations = HistogramMetricFamily("zdynamo_request_duration_seconds", about, labels=["kind"])
     for of in statistics.requests:
