@@ -155,6 +155,15 @@ groups:
           summary: "the clock of {{ $labels.instance }} disagrees with its peers ({{ $labels.state }})"
           action: Check NTP. A skewed node coordinates no requests until its clock is corrected.
 
+      # Anybody who reaches a port can cause denials, so this rule never pages.
+      - alert: ZdynamoRequestsDenied
+        expr: sum(rate(zdynamo_requests_rejected_total{why="denied"}[2m])) > 0.1
+        for: 3m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} requests per second lack a valid token or a permission"
+          action: Find the reason in the log event request.denied, and give that client a new token from zdynamo token.
+
       - alert: ZdynamoOverloaded
         expr: sum by (instance) (rate(zdynamo_requests_total{outcome="overloaded"}[5m])) > 1
         for: 5m

@@ -392,6 +392,23 @@ tests:
           - {labels: '{alertname="ZdynamoLoopBusy", severity="ticket"}', value: 1}
           - {labels: '{alertname="ZdynamoQuorumMissed", severity="page"}', value: 1}
 
+  - name: lasting denials open one ticket, but a burst and Redis health checks open none
+    interval: 1m
+    input_series:
+      - {series: 'up{job="zdynamo", instance="a"}', values: 1x20}
+      - {series: 'zdynamo_requests_rejected_total{instance="a", why="denied"}', values: 0x2 500x8 500+6000x8}
+      - {series: 'zdynamo_requests_rejected_total{instance="b", why="denied"}', values: 0x11 0+6000x8}
+      - {series: 'zdynamo_requests_total{instance="b", kind="other", outcome="refused"}', values: 0x11 0+6000x8}
+      - {series: 'zdynamo_redis_commands_total{instance="a", command="ping", outcome="denied"}', values: 0+600x20}
+    promql_expr_test:
+      - expr: count(count_over_time(ALERTS{alertstate="firing"}[12m]))
+        eval_time: 12m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="ZdynamoRequestsDenied", severity="ticket"}', value: 1}
+
   - name: a full disk pages, and its consequences open tickets
     interval: 1m
     input_series:

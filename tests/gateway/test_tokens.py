@@ -5,6 +5,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway import tokens
+from zdynamo.gateway.log import ProcessLog
 
 
 @in_event_loop
@@ -15,7 +16,7 @@ async def test_a_full_cache_forgets_its_tokens_and_accepts_new_ones(monkeypatch)
     cached = []
     with ScriptedNode(ScriptedCluster()) as node:
         async with LoopClient(node.address) as client:
-            verifier = tokens.TokenVerifier(client)
+            verifier = tokens.TokenVerifier(client, ProcessLog("test"))
 
             for token in (b"a", b"b", b"b", b"c"):
                 await verifier.use(token)

@@ -10,9 +10,11 @@ from collections.abc import Iterable
 from contextvars import ContextVar
 from datetime import UTC, datetime
 
+from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.log import ProcessLog
-from zdynamo.security.tokens import Credential, claimed_grant
+from zdynamo.protocol.client import DescribeCluster
+from zdynamo.security.tokens import GATEWAY_DENIAL, Credential, claimed_grant
 from zdynamo.system.monotonic import now_ms
 
 WARN_S = 7 * 24 * 3600  # Warnings start this long before the expiry.
@@ -20,6 +22,7 @@ REPEAT_S = 3600.0
 CACHE_MS = 10_000  # How long an accepted token is cached.
 CACHED_MAX = 4_096  # The cache is cleared when it has this many tokens.
 VERIFY_TIMEOUT_MS = 2_000
+REPORTS_MAX = 16  # Reports of denials in flight. Further ones are dropped, so that they cannot delay other callers.
 
 _caller_token: ContextVar[bytes | None] = ContextVar("caller_token", default=None)
 
@@ -27,10 +30,12 @@ _caller_token: ContextVar[bytes | None] = ContextVar("caller_token", default=Non
 class TokenVerifier:
     """Verifies callers' tokens with the cluster, and makes the client send the current task's token."""
 
-    def __init__(self, client: LoopClient) -> None:
+    def __init__(self, client: LoopClient, log: ProcessLog) -> None:
         client.token_shown = _caller_token.get
         self._client = client
         self._cached_until_ms: dict[bytes, int] = {}
+        self._log = log
+        self._reports = 0  # In flight.
 
     @property
     def is_required(self) -> bool:
@@ -50,6 +55,16 @@ class TokenVerifier:
         if len(self._cached_until_ms) >= CACHED_MAX:
             self._cached_until_ms.clear()
         self._cached_until_ms[token] = now_ms() + CACHE_MS
+
+    def report_denial(self, reason: str) -> None:
+        """Log a request that the gateway has denied without asking a node, and make a node count it as failed."""
+        if self._reports < REPORTS_MAX:
+            self._reports += 1
+            self._log.note("warning", "request.denied", {"reason": reason})
+            self._client.send(DescribeCluster(UNSENT, "", GATEWAY_DENIAL), VERIFY_TIMEOUT_MS, self._on_reported)
+
+    def _on_reported(self, outcome: object) -> None:
+        self._reports -= 1
 
 
 async def watch_expiry(credentials: Iterable[Credential], log: ProcessLog) -> None:

@@ -44,7 +44,6 @@ class AppState:
             names: The accepted Host names in addition to IP addresses and localhost. None accepts any name.
         """
         self.client = client
-        self.tokens = TokenVerifier(client)
         self.served_by = served_by
         self.node = node
         self.broadcaster = Broadcaster(client, node)
@@ -52,6 +51,7 @@ class AppState:
         self.spans = spans
         self.names = names
         self.log = log or ProcessLog(served_by)
+        self.tokens = TokenVerifier(client, self.log)
         self.report_at_s = 0.0  # No traceback is logged before this monotonic time.
         self.unsent_bytes = 0
         self.stalls = StallDetector()

@@ -19,6 +19,7 @@ class Error(Struct, frozen=True):
 
     text: bytes
     is_refusal: bool = False  # See `Refusal`.
+    is_denial: bool = False  # See `Denial`.
 
 
 @final
@@ -87,6 +88,14 @@ class Refusal(CommandError):
     def __init__(self, text: str | bytes) -> None:
         super().__init__(text)
         self.reply = Error(self.reply.text, is_refusal=True)
+
+
+class Denial(CommandError):
+    """The gateway denied a command without asking a node. The text is logged, so it must contain no secret."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.reply = Error(self.reply.text, is_denial=True)
 
 
 def double_text(number: float) -> bytes:

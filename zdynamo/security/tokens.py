@@ -15,6 +15,7 @@ from zdynamo.security.keys import KEY_BYTES, PLAIN, SIGNATURE_BYTES, TOKEN_PREFI
 
 ALL = "*"  # Matches every bucket.
 VARIABLE = "ZDYNAMO_TOKEN"  # The environment variable with a client's default token.
+GATEWAY_DENIAL = b"denied"  # An invalid token, with which a gateway makes a node count a request that it has denied.
 
 
 class Grant(Struct, array_like=True, frozen=True):

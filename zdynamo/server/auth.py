@@ -9,7 +9,7 @@ from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.client import ClientRequest, MeasureBuckets, Refused, SampleTraffic
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.security.keys import Keyring
-from zdynamo.security.tokens import ALL, Grant, grant_of
+from zdynamo.security.tokens import ALL, GATEWAY_DENIAL, Grant, grant_of
 
 ALLOWED_MAX = 4_096  # Cached authorizations. The cache is cleared when it is full.
 NO_EXPIRY = 2**63
@@ -67,6 +67,8 @@ class Authorizer:
         token = request.token
         if self._allows_anonymous and not token:
             return request
+        if token == GATEWAY_DENIAL:
+            return Refused(request.request, "a gateway has denied a request: see its log", denied="token")
         grant = self._grant_of(token)
         if grant is None:
             reason = "the token is missing or invalid for this cluster: request one from its operator (zdynamo token)"

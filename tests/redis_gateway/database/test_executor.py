@@ -20,6 +20,7 @@ from support.redis_peers import in_event_loop
 from zdynamo.client import Client
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
+from zdynamo.gateway.log import ProcessLog
 from zdynamo.gateway.tokens import TokenVerifier
 from zdynamo.protocol.client import Found, Get, Mutate, OutcomeUnknown, Refused, Stale
 from zdynamo.redis.commands import Entry, Operation, State
@@ -309,7 +310,7 @@ async def test_each_request_carries_the_token_of_its_own_caller(tmp_path: Path) 
         async with LoopClient(address, token=admin) as client:
             await client.create_bucket("redis0", consistency="linearizable", deadline_ms=SETUP_MS)
         async with caller_of(address, admin) as caller:
-            await TokenVerifier(caller.client).use(writer)
+            await TokenVerifier(caller.client, ProcessLog("test")).use(writer)
             assert await caller.pipeline("SET k 1", "APPEND k 2", "INCR k", token=writer) == [OK, 2, 13]
 
             replies = await caller.pipeline("GET k", "SETNX k 2", "DEL k", "GET k", token=reader)

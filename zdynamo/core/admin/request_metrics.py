@@ -35,6 +35,7 @@ class RequestStatistics:
             kind: Tally(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
         }
         self._ranges = Tally(defaultdict(int), DurationRecorder())  # The listings with values.
+        self._others = Tally(defaultdict(int), DurationRecorder())  # The denied requests that serve no data.
         self._waiting: dict[bytes, tuple[Tally, int, bool]] = {}  # By request ID, oldest first.
 
     def on_requests(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
@@ -47,6 +48,13 @@ class RequestStatistics:
                 waiting[request.request] = kind, began_us, type(request) is client.Get and request.follows_vote
         while len(waiting) > WAITING_MAX:
             del waiting[next(iter(waiting))]
+
+    def on_denied(self, requests: Iterable[client.ClientRequest]) -> None:
+        """Count denied requests as refused, whatever their type: a gateway checks a token with a topology request."""
+        for request in requests:
+            is_range = type(request) is client.ListKeys and request.with_values
+            kind = self._ranges if is_range else self._kinds.get(type(request), self._others)
+            kind.outcomes["refused"] += 1
 
     def on_responses(self, responses: Iterable[client.ClientAnswer], now_us: int) -> None:
         """Record the outcome and latency of each response being sent."""
@@ -67,7 +75,8 @@ class RequestStatistics:
 
     def requests(self) -> tuple[RequestCounts, ...]:
         """Return the statistics of every request type, including types with no requests."""
-        tallies = {REQUEST_TYPES[kind].name: tally for kind, tally in self._kinds.items()} | {"range": self._ranges}
+        tallies = {REQUEST_TYPES[kind].name: tally for kind, tally in self._kinds.items()}
+        tallies |= {"range": self._ranges, "other": self._others}
         return tuple(
             RequestCounts(name, dict(tally.outcomes), tally.durations.histogram()) for name, tally in tallies.items()
         )

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 
 from zdynamo.gateway.tokens import TokenVerifier
-from zdynamo.http.framework.problems import denied
+from zdynamo.http.framework.problems import Problem, denied
 from zdynamo.security.tokens import credentials_of
 
 PARSED_MAX = 256  # The number of parsed Authorization headers that are cached.
@@ -18,7 +18,11 @@ async def authenticate(tokens: TokenVerifier, headers: Headers, *, is_open: bool
 
     If `is_open` is True, no token is required and the process's token is used. Raises: Problem, RequestError.
     """
-    await tokens.use(token_in(headers) if tokens.is_required and not is_open else None)
+    try:
+        await tokens.use(token_in(headers) if tokens.is_required and not is_open else None)
+    except Problem:
+        tokens.report_denial("the Authorization header has no valid token")
+        raise
 
 
 def token_in(headers: Headers) -> bytes:

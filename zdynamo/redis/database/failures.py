@@ -8,7 +8,7 @@ from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
 from zdynamo.protocol.client import DISK_FULL, NOT_LINEARIZABLE
-from zdynamo.redis.replies import CommandError, Refusal
+from zdynamo.redis.replies import CommandError, Denial, Refusal
 from zdynamo.security.tokens import claimed_grant
 
 OVERLOADED = b"TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands"
@@ -76,4 +76,4 @@ def check_write_right(client: LoopClient, token: bytes, bucket: str) -> None:
 def _check_claim(token: bytes, bucket: str) -> None:
     grant = claimed_grant(token)
     if grant and not grant.may_write(bucket):
-        raise CommandError(f"NOPERM the token {grant.name} may not write to the bucket {bucket}")
+        raise Denial(f"NOPERM the token {grant.name} may not write to the bucket {bucket}")

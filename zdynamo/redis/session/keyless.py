@@ -10,7 +10,18 @@ from zdynamo.redis.commands.integers import parse_integer
 from zdynamo.redis.commands.patterns import matches
 from zdynamo.redis.database.buckets import DATABASES
 from zdynamo.redis.database.failures import failure_of
-from zdynamo.redis.replies import OK, PONG, SYNTAX_ERROR, CommandError, Refusal, Reply, Status, arity_error, time_reply
+from zdynamo.redis.replies import (
+    OK,
+    PONG,
+    SYNTAX_ERROR,
+    CommandError,
+    Denial,
+    Refusal,
+    Reply,
+    Status,
+    arity_error,
+    time_reply,
+)
 from zdynamo.redis.session.state import Session
 from zdynamo.security.tokens import credentials_of
 
@@ -43,7 +54,7 @@ async def _ping_after_check(session: Session, arguments: Arguments) -> Reply:
 
 def _pong(session: Session, arguments: Arguments) -> Reply:
     if not session.is_authenticated:
-        raise CommandError(NOT_AUTHENTICATED)
+        raise CommandError(NOT_AUTHENTICATED)  # Not a `Denial`, because health checks must not count as failures.
     if len(arguments) > 2:
         raise arity_error("ping")
     if session.subscriptions and session.protocol == 2:
@@ -88,7 +99,7 @@ async def hello(session: Session, arguments: Arguments) -> Reply:
     if password is not None:
         await _authenticate(session, password)
     if not session.is_authenticated:
-        raise CommandError("NOAUTH HELLO must be called with the client already authenticated, or with the AUTH option")
+        raise Denial("NOAUTH HELLO must be called with the client already authenticated, or with the AUTH option")
     session.protocol, session.name = protocol, name
     return {
         b"server": b"redis",
@@ -125,7 +136,7 @@ async def _authenticate(session: Session, password: bytes) -> None:
     except ValueError:  # Includes Unicode errors.
         token = b""
     if not token:
-        raise CommandError("WRONGPASS the password is not a token: create one with zdynamo token")
+        raise Denial("WRONGPASS the password is not a token: create one with zdynamo token")
     try:
         await tokens.use(token)
     except NotAllowed as error:

@@ -21,7 +21,7 @@ from zdynamo.gateway.shedding import WAITED_TICKS, Caller
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.redis.database.failures import OVERLOADED
 from zdynamo.redis.database.streaks import STREAK_MAX
-from zdynamo.redis.replies import OK, CommandError, Error, Pushes, Refusal, Reply, Unanswerable, check_arity
+from zdynamo.redis.replies import OK, CommandError, Denial, Error, Pushes, Refusal, Reply, Unanswerable, check_arity
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
 from zdynamo.redis.session import discovery, transactions
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
@@ -434,6 +434,8 @@ class Pipeline:
             self._gateway.shedder.on_refusal(now_ms())
         if type(reply) is Error and reply.is_refusal:
             self._gateway.refusals.report(job.name, reply.text)
+        if type(reply) is Error and reply.is_denial:
+            self._gateway.tokens.report_denial(reply.text.decode())
         if job.name == b"watch" and self.session.has_failed_watch:
             if isinstance(reply, Error):
                 self._unwatched_until = self.parser.received_bytes
@@ -462,7 +464,7 @@ def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
         if len(arguments) != row.arity:
             check_arity(row.name.decode(), row.arity, len(arguments))
         if row.needs_authentication and not session.is_authenticated:
-            raise CommandError(NOT_AUTHENTICATED)
+            raise Denial(NOT_AUTHENTICATED)
         if session.subscriptions:
             discovery.check_allowed_while_subscribed(session, row.name)
         if session.block is not None and row.kind is not Kind.CONTROL:

@@ -39,7 +39,7 @@ class Gateway:
         self.metrics = metrics
         self.log = log
         self.refusals = Refusals(log, metrics)
-        self.tokens = TokenVerifier(client)
+        self.tokens = TokenVerifier(client, log)
         self.clock = ClusterClock(client, settings.timeout_ms)
         self.scripts = Scripts(client, settings, log, self.clock, self.refusals)
         self.database = Database(

@@ -19,7 +19,7 @@ from zdynamo.core.timers import NEVER
 from zdynamo.core.turn import Incoming, Outgoing, Turn
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster, GetDigest
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, DescribeCluster, GetDigest, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import PeerMessage
@@ -322,12 +322,19 @@ class Processor:
             requests, clock.wall_ms(now()) // 1_000, is_time_known=clock.state != "measuring"
         )
         if refused:
-            digests = {each.request for each in requests if type(each) is GetDigest}  # Another node counts their gets.
-            self._node.counters["requests.denied"] += sum(each.request not in digests for each in refused)
-            fields: dict[str, object] = {"client": client.hex(), "reason": refused[-1].reason}
-            self._log.throttled("warning", "request.denied", fields)
+            self._count_denials(client, requests, refused)
             self._respond({client: [*refused]})
         return allowed
+
+    def _count_denials(self, client: bytes, requests: list[ClientRequest], refused: list[Refused]) -> None:
+        """Count and log the denied requests, except the digest of a direct read, whose get another node counts."""
+        self._node.counters["requests.clock_refused"] += sum(not each.denied for each in refused)
+        reasons = {each.request: each.reason for each in refused if each.denied}
+        if denied := [each for each in requests if each.request in reasons and type(each) is not GetDigest]:
+            self._node.counters["requests.denied"] += len(denied)
+            self._node.request_statistics.on_denied(denied)
+            fields: dict[str, object] = {"client": client.hex(), "reason": reasons[denied[-1].request]}
+            self._log.throttled("warning", "request.denied", fields)
 
     def _execute(self, outgoing: Outgoing) -> None:
         traces = self._tracer.on_effects(outgoing.effects) if self._tracer is not None else {}
