@@ -3,11 +3,13 @@
 import sys
 from types import TracebackType
 
+_previous_hook = sys.excepthook
+
 
 def _report_uncaught(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
     """Print no traceback for an interrupt that `main` cannot catch, such as one during its imports."""
     if kind is not KeyboardInterrupt:
-        sys.__excepthook__(kind, error, traceback)
+        _previous_hook(kind, error, traceback)
 
 
 sys.excepthook = _report_uncaught
