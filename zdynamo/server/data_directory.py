@@ -56,7 +56,7 @@ def in_use(path: Path) -> bool:
 def refuse_unfinished_restore(path: Path) -> None:
     """Raise ConfigError if a restore into the directory has not succeeded. Call this before a node starts empty."""
     if (path / RESTORING).exists():
-        remedy = f"repeat the restore, or delete {path / RESTORING} to start without the backup's data"
+        remedy = f"repeat the restore, or move {path / RESTORING} elsewhere to start without the backup's data"
         raise ConfigError(f"node.data: a restore into {path} did not finish: {remedy}")
 
 
@@ -133,7 +133,9 @@ class DataDirectory:
         elif is_store_v1(store):
             remedy = "restore both from the same copy"
             raise ConfigError(f"node.data: {self.path} has a store of zdynamo 0.1 without its {MEMBERSHIP}: {remedy}")
-        shutil.rmtree(self.path / RESTORING, ignore_errors=True)
+        if (self.path / RESTORING).exists():
+            log.note("warning", "restore.abandoned", {"path": str(self.path)})
+            shutil.rmtree(self.path / RESTORING, ignore_errors=True)
 
     def save(self, membership: SavedMembership) -> None:
         """Durably replace `membership.json`, in the format of the feature level in `membership.level.prepared`.
