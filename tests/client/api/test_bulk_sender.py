@@ -100,3 +100,13 @@ def test_a_write_that_is_invalid_or_may_be_applied_is_not_repeated(write, failur
 
 def test_a_delete_with_a_cutoff_is_repeated_and_counted():
     assert final_outcome(replace(DELETE, cutoff_ms=1), TIMEOUT, replace(DONE, changed=False)) == DONE
+
+
+def test_reads_that_all_time_out_are_repeated_once_after_earlier_progress():
+    late = replace(TIMEOUT, is_read=True)
+    responses = iter([DONE, late, DONE, late, late, late])
+    sender = BulkSender(lambda: 0, DEADLINE_MS)
+
+    pages = [run(sender.send([GET]), lambda _: [next(responses)]) for _ in range(4)]
+
+    assert pages == [[DONE], [DONE], [late], [late]]

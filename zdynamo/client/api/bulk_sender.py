@@ -40,6 +40,7 @@ class BulkSender:
         self._now_ms = now_ms
         self._deadline_ms = deadline_ms
         self._batch_bytes = BATCH_BYTES_MIN
+        self._has_progressed = False  # In the latest pass.
 
     def send(self, requests: Sequence[ClientRequest], *, age_ms: int = 0) -> StepsTo[list[Outcome]]:
         """Send requests in passes until one makes no progress, and return their outcomes in order.
@@ -56,7 +57,12 @@ class BulkSender:
                 # A repeated delete finds no value if its first copy was applied.
                 was_applied = isinstance(outcomes[index], Unknown) and isinstance(outcome, Done)
                 outcomes[index] = replace(outcome, changed=True) if was_applied else outcome
-            if all(map(_is_transient, latest)):
+            # Reads are not limited by size, so all of them can time out where large values follow small ones.
+            may_need_time = (
+                self._has_progressed and deadline_ms == self._deadline_ms and any(map(_is_late_read, latest))
+            )
+            self._has_progressed = not all(map(_is_transient, latest))
+            if not (self._has_progressed or may_need_time):
                 break
             pending = {index: each for index, each in pending.items() if _should_repeat(each, outcomes[index])}
             deadline_ms = REPEAT_DEADLINES * self._deadline_ms
@@ -107,6 +113,10 @@ def _is_transient(outcome: Outcome) -> bool:
     if isinstance(outcome, Refused):
         return outcome.retry
     return isinstance(outcome, (Unknown, NoNodeReached, NothingSent, Overloaded, QuorumNotMet))
+
+
+def _is_late_read(outcome: Outcome) -> bool:
+    return isinstance(outcome, DeadlinePassed) and outcome.is_read
 
 
 def _should_repeat(request: ClientRequest, outcome: Outcome) -> bool:
