@@ -104,7 +104,7 @@ def _show_tokens(*, as_json: bool) -> None:
             (each.name, ",".join(each.reads) or "-", ",".join(each.writes) or "-", _expiry_text(each.until_s))
             for each in grants
         ]
-        show_table(("NAME", "READ", "WRITE", "EXPIRES"), rows)
+        show_table(("NAME", "READ", "READ+WRITE", "EXPIRES"), rows)
 
 
 def _expiry_text(until_s: int) -> str:
