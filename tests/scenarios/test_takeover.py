@@ -28,7 +28,6 @@ class Cluster:
         simulation.run_until(lambda: not any(all_vote(simulation)))
         self.first, self.second, self.third = self._owners(KEYS[0])
         self.keys = [key for key in KEYS if self._owners(key) == self._owners(KEYS[0])]
-        self.key_of_second = next(key for key in KEYS if self._owners(key)[0] == self.second)
         for key in KEYS[:16]:
             self.call("a", key)
 
@@ -49,13 +48,6 @@ class Cluster:
         """Keep these nodes from reading their input after each write, as a long turn does."""
         for name, disk in self.simulation.disks.items():
             disk.slow_ms = (delay_ms, delay_ms) if name in names else (0, 0)
-
-    def load_all_owners(self):
-        """Make a ballot of the second owner wait for about 80 ms."""
-        self.delay_commits([self.first, self.third], 80)
-        self.call(self.second, self.key_of_second)
-        self.delay_commits([], 0)
-        self.simulation.run(15)
 
     def load_first_owner(self):
         """Let the first owner propose 80 writes in one turn."""
@@ -97,7 +89,7 @@ def idle_failover_ms():
     return cluster.hedge()
 
 
-@pytest.mark.parametrize("work", [Cluster.load_all_owners, Cluster.load_first_owner, Cluster.store_large_value])
+@pytest.mark.parametrize("work", [Cluster.load_first_owner, Cluster.store_large_value])
 def test_a_delay_that_the_work_explains_causes_no_claim(work):
     cluster = Cluster()
     work(cluster)
@@ -107,8 +99,8 @@ def test_a_delay_that_the_work_explains_causes_no_claim(work):
 
 def test_work_that_has_ended_explains_no_delay():
     cluster = Cluster()
-    cluster.load_all_owners()
-    cluster.simulation.run(2_000)
+    cluster.load_first_owner()
+    cluster.simulation.run(3_000)
 
     assert claims_after_a_long_turn(cluster) > 0
 
@@ -123,9 +115,9 @@ def test_a_request_with_a_short_deadline_leaves_a_frozen_owner_in_time():
 
 def test_a_queue_does_not_delay_the_takeover_from_a_frozen_owner():
     cluster = Cluster()
-    cluster.load_all_owners()
+    cluster.load_first_owner()
     cluster.simulation.nodes[cluster.first].pause()
-    cluster.simulation.run(80)  # A client waits at least for its usual latency before it hedges.
+    cluster.simulation.run(100)  # A client with this queue waits at least for its usual latency before it hedges.
 
     assert cluster.hedge() <= 1.2 * idle_failover_ms()
 

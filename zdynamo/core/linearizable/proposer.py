@@ -36,7 +36,6 @@ from zdynamo.core.events import Effect, Randomness
 from zdynamo.core.linearizable.bundles import Bundles
 from zdynamo.core.linearizable.commands import Command, Executor, read
 from zdynamo.core.linearizable.proposals import SEQUENCE_MAX, Bundle, Nodes, Proposal, ReplicaSets, Term, VoterSet
-from zdynamo.core.linearizable.takeover import TakeoverRule
 from zdynamo.core.pending import answer
 from zdynamo.core.records.register import decode_register, encode_register
 from zdynamo.core.records.terms import clock_term
@@ -78,7 +77,6 @@ class Proposer(Service):
         self._voter_sets: dict[ReplicaSets, VoterSet] = {}
         self._rewrites = 0
         self.bundles = Bundles(context, self)  # The node flushes them after each step.
-        self.takeover = TakeoverRule(context)
 
     def handlers(self) -> Handlers:
         return {RegisterVote: self._on_votes, BallotVotes: self._on_votes}
@@ -273,7 +271,6 @@ class Proposer(Service):
         effects: list[Effect] = []
         voted = frozenset((voter,))
         latency_ms = self._step.now_ms - bundle.began_ms
-        self.takeover.on_vote(voter, latency_ms)
         for index, proposal in list(bundle.proposals.items()):
             if proposal.bundle is bundle:  # An earlier vote may have ended its term.
                 proposal.term.latency_ms = latency_ms

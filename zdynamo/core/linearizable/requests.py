@@ -20,6 +20,7 @@ from zdynamo.core.events import Effect, Reply
 from zdynamo.core.linearizable.commands import Command, read
 from zdynamo.core.linearizable.forwarding import ProposerForwarding, ProposerForwards
 from zdynamo.core.linearizable.proposer import NOT_VOTING, Proposer
+from zdynamo.core.linearizable.takeover import TakeoverRule
 from zdynamo.core.pending import Origin, answer
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import majority_of
@@ -52,11 +53,13 @@ BAD_CONTEXT = "the context does not belong to this key of a linearizable bucket:
 class LinearizableRequests(Service):
     """The entry point for the gets and writes of linearizable buckets."""
 
-    def __init__(self, context: NodeContext, proposer: Proposer, direct_reads: DirectReads) -> None:
+    def __init__(
+        self, context: NodeContext, proposer: Proposer, direct_reads: DirectReads, takeover: TakeoverRule
+    ) -> None:
         super().__init__(context)
         self._proposer = proposer
         self._direct_reads = direct_reads
-        self._forwards = ProposerForwards(context, self._take_over, proposer.takeover)
+        self._forwards = ProposerForwards(context, self._take_over, takeover)
 
     def begin(
         self, origin: Origin, message: DataRequest, key: bytes, partition: int, due_ms: int, hops: int

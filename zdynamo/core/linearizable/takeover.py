@@ -16,7 +16,7 @@ from zdynamo.protocol.cluster import NodeId
 
 QUEUE_MS_MAX = 125  # Beyond this, a busy owner is treated as a slow one.
 DEADLINE_SHARE = 0.25
-PROPOSAL_MS = 2  # Assumed delay for each ballot of a bundle. A ping can wait for two bundles.
+PROPOSAL_MS = 1  # Assumed delay for each ballot of a bundle. A higher value delays the failover from a slow owner.
 PROPOSED_BYTES_PER_MS = 32 * 2**10  # Assumed speed at which a proposer encodes and fsyncs a value.
 QUEUE_DECAY = 20  # The peak wait in the queue falls by 1 ms in this many milliseconds.
 FAULT_KEPT_MS = 1_000  # Long enough for three pings to show that a slow owner is an outlier.
@@ -30,16 +30,10 @@ class TakeoverRule(Service):
         self._busy_until_ms = 0  # When the peak wait in the queue has decayed to zero.
         self._faulty_until_ms: dict[NodeId, int] = {}
 
-    def on_vote(self, voter: NodeId, latency_ms: int) -> None:
-        """Record how long a ballot has waited for a vote that its quorum needed. Distance is not work."""
-        self._record_queue(latency_ms - self._round_trips.usual_ms(voter))
-
     def on_bundle(self, ballots: int) -> None:
-        """Record the length of a peer's queue, which this node cannot time if it proposes nothing itself."""
-        self._record_queue(ballots * PROPOSAL_MS)
-
-    def _record_queue(self, queue_ms: int) -> None:
-        self._busy_until_ms = max(self._busy_until_ms, self._step.now_ms + QUEUE_DECAY * min(queue_ms, QUEUE_MS_MAX))
+        """Record the length of a proposer's queue. Latencies would not do, because a slow owner raises those too."""
+        queue_ms = min(ballots * PROPOSAL_MS, QUEUE_MS_MAX)
+        self._busy_until_ms = max(self._busy_until_ms, self._step.now_ms + QUEUE_DECAY * queue_ms)
 
     def excuse(self, peer: NodeId, lag_ms: int, value_bytes: int, deadline_ms: int) -> bool:
         """Return True if a request should stay with a peer that lags by `lag_ms`. Remember a lag that is a fault."""
