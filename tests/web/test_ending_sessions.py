@@ -121,11 +121,12 @@ def test_a_new_generation_ends_the_sessions_of_one_user_even_if_their_ids_change
     def users_of(cookies):
         found = []
         for cookie in cookies:
-            site.page(cookie, lambda session: found.append(recipe["current_user"](session)))
+            site.page(cookie, lambda session: found.append(recipe["current_user"](session, find_user)))
         return found
 
     target, *others = users = [SimpleNamespace(id=number, generation=0) for number in range(1 + ACTIVE_USERS)]
-    recipe = {"find_user": dict(enumerate(users)).get}
+    find_user = dict(enumerate(users)).get
+    recipe = {}
     exec(GENERATIONS, recipe)
     before_the_recipe = site.write(user_id=target.id).cookie
     cookies = [log_in(user) for user in users]
@@ -168,7 +169,9 @@ def test_setting_the_password_ends_the_sessions_of_one_user_even_if_their_ids_ch
     pages = [open_page(log_in(user)) for user in users]
     assert [page.user for page in pages] == users
 
-    exec(SET_PASSWORD, {"user": target, "password": password})
+    recipe = {}
+    exec(SET_PASSWORD, recipe)
+    recipe["log_out_everywhere"](target, password)
     for page in pages:
         auth.update_session_auth_hash(page, page.user)  # Changes the ID.
         page.session.save()
