@@ -4,18 +4,17 @@ import asyncio
 import time
 from shutil import which
 
-import msgspec
 import pytest
-from benchmarks import page, report
 from benchmarks.failures import availability
 from benchmarks.failures.availability import FailureTable, Options, Row, cells_of, combine, percent_of, summarize
 from benchmarks.failures.etcd_client import EtcdClient
 from benchmarks.failures.load import Trace, send_at_fixed_rate
+from benchmarks.sections.availability import render
 from support.hosts import needs_hosts
 
 from zdynamo.console import WrongUsage
 
-RATE = 100  # At this rate, the measurement starts with request 190, and the late p99 with request 600.
+RATE = 100  # At this rate, the measurement starts with request 190, and the late p99 with request 500.
 
 
 def trace_of(completed, failed=()):
@@ -42,8 +41,8 @@ def test_requests_are_sent_without_waiting_and_timed_from_when_they_were_due():
     assert trace.completed == pytest.approx([1000, 900, 800, 700], abs=40)
 
 
-def test_warm_up_is_excluded_and_the_late_p99_starts_four_seconds_after_the_fault():
-    trace = trace_of([9.0] * 190 + [0.5] * 2 + [0.1] * 408 + [0.002] * 590, failed=[189])
+def test_warm_up_is_excluded_and_the_late_p99_starts_three_seconds_after_the_fault():
+    trace = trace_of([9.0] * 190 + [0.5] * 2 + [0.1] * 308 + [0.002] * 690, failed=[189])
 
     row = summarize("ordinary", "pause", trace, RATE)
 
@@ -68,10 +67,10 @@ def test_share_of_puts_counts_only_those_during_the_fault():
     assert percent_of("a", {"a": 500}, {"a": 500}) is None
 
 
-def test_healthy_etcd_is_measured_once():
-    assert cells_of(["etcd-follower"], ["none"]) == [("etcd-follower", "none")]
-    assert cells_of(["etcd-leader", "etcd-follower"], ["none", "kill"]) == [
-        ("etcd-leader", "none"), ("etcd-leader", "kill"), ("etcd-follower", "kill"),
+def test_a_follower_is_only_paused_if_the_leader_is_also_measured():
+    assert cells_of(["etcd-follower"], ["kill"]) == [("etcd-follower", "kill")]
+    assert cells_of(["etcd-leader", "etcd-follower"], ["kill", "pause"]) == [
+        ("etcd-leader", "kill"), ("etcd-leader", "pause"), ("etcd-follower", "pause"),
     ]  # fmt: skip
 
 
@@ -97,26 +96,23 @@ def test_missing_etcd_is_a_usage_error(tmp_path):
         availability.run(Options(etcd=str(tmp_path / "etcd")))
 
 
-def test_saved_table_is_the_first_section_of_the_page(tmp_path):
-    rows = [row_of(failed=2), row_of("etcd-leader"), row_of(fault="slow", share=1.5), row_of("etcd-leader", "kill")]
-    sections = {
-        "workloads": page.Section("", 3, 1.0, {"put": {"64": 1.0}}),
-        "availability": page.Section("", 1, 10.0, availability=FailureTable(rows, 1000, 100, "3.4")),
-    }
-    (tmp_path / page.GENERATED).mkdir()
-    (tmp_path / page.GENERATED / "benchmarks.json").write_bytes(msgspec.json.encode(report.Report(sections)))
+def test_each_row_shows_its_read_guarantee_and_all_rounds():
+    ordinary = [row_of(failed=2, p999_ms=5000), row_of(), row_of(p999_ms=7)]
+    tuned = row_of("etcd-tuned", "pause")
 
-    result = report.run(report.Options(render=True, folder=tmp_path))
+    text = "\n".join(render(FailureTable([combine(ordinary), tuned], 300, 20, measurements=[*ordinary, tuned])))
 
-    section = (tmp_path / "benchmarks.md").read_text().split("\n## ")[1]
-    assert [line for line in section.splitlines() if line.startswith("| ")][1:] == [
-        "| zdynamo, ordinary bucket | None | 2 | 1 | 5 | 9 | 5 |",
-        "| zdynamo, ordinary bucket | 200 ms slow | 0 | 1 | 5 | 9 | 5 |",
-        "| etcd 3.4 | None | 0 | 1 | 5 | 9 | 5 |",
-        "| etcd 3.4, leader fails | Killed | 0 | 1 | 5 | 9 | 5 |",
-    ]
-    assert "1.5 percent of the puts" in " ".join(section.split()) and "one run of 10 s" in " ".join(section.split())
-    assert not result.holds
+    assert "| zdynamo, ordinary bucket | Eventual | 9 (7 to 5,000) | - | - | - | - | 2 |" in text
+    assert "| etcd leader, timeout 100 ms | Linearizable | - | - | 9 | - | - | 0 |" in text
+
+
+@pytest.mark.release
+@needs_hosts
+def test_a_cluster_that_does_not_start_fails_the_run_without_ending_it():
+    table = availability.run(Options(["etcd-follower"], ["kill", "pause"], rounds=1, etcd="false"))
+
+    assert len(table.problems) == 2
+    assert 'One round of "etcd follower" in the column "Paused" ended with an error, and is missing.' in render(table)
 
 
 class Member:
@@ -194,7 +190,7 @@ def test_etcd_client_retries_once_a_probe_succeeds():
 @pytest.mark.release
 @needs_hosts
 def test_a_slow_zdynamo_node_is_measured():
-    [row] = availability.run(Options(["ordinary"], ["slow"], rate=100, seconds=0.5, keys=30)).results
+    [row] = availability.run(Options(["ordinary"], ["slow"], rate=100, seconds=0.5, rounds=1, keys=30)).results
 
     assert (row.requests, row.failed) == (60, 0)
     assert row.slow_puts_percent is not None
@@ -204,7 +200,7 @@ def test_a_slow_zdynamo_node_is_measured():
 @needs_hosts
 @pytest.mark.skipif(not which("etcd"), reason="etcd is not installed")
 def test_etcd_serves_requests_after_its_leader_is_isolated():
-    [row] = availability.run(Options(["etcd-leader"], ["isolate"], rate=100, seconds=2.0, keys=30)).results
+    [row] = availability.run(Options(["etcd-leader"], ["isolate"], rate=100, seconds=2.0, rounds=1, keys=30)).results
 
     assert row.failed < row.requests / 2
     assert row.p99_ms > 500  # The followers wait for the election timeout.

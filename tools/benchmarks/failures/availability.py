@@ -10,16 +10,17 @@ time. The fault begins after a warm-up, and lasts until the end:
     isolate   packets between the node and its peers are dropped, while the client still reaches it
 
 The systems "ordinary" and "linearizable" are zdynamo buckets, used through `AsyncClient` with the default settings.
-"etcd-leader" and "etcd-follower" name the member that fails. etcd's client has all endpoints, repeats a request on
-another one after --etcd-retry-ms, and avoids a failed endpoint until it responds again. Both clients give up after 5 s.
-A failed request counts as taking at least that long.
+"etcd-leader" and "etcd-follower" name the member that fails. If both are measured, the follower is only paused.
+"etcd-tuned" is "etcd-leader" with an election timeout of 100 ms instead of 1 s. etcd's client has all endpoints,
+repeats a request on another one after --etcd-retry-ms, and avoids a failed endpoint until it responds again. Both
+clients give up after 5 s. A failed request counts as taking at least that long.
 
-Exits with 1 if a request fails without a fault. A missed target is only reported.
+Exits with 1 if a request fails without a fault, or if a measurement is aborted. A missed target is only reported.
 
     tools/bench.py availability
-    tools/bench.py availability --systems ordinary --faults none pause --seconds 6 --json
+    tools/bench.py availability --systems ordinary --faults none pause --rate 1000 --rounds 1 --json
     tools/bench.py availability --systems ordinary linearizable --release 0.3
-    tools/bench.py report --only availability --rounds 1     write the results to the benchmarks page
+    tools/bench.py report --only availability     write the results to the benchmarks page
 """
 
 import os
@@ -45,14 +46,17 @@ from msgspec.structs import astuple
 from benchmarks.failures import clusters
 from benchmarks.failures.clusters import Cluster, Fault
 from benchmarks.failures.load import DEADLINE_SECONDS, Plan, Trace
-from benchmarks.systems.system import KEYS, SystemFailed, version_of
+from benchmarks.systems.system import SystemFailed, version_of
 from zdynamo.console import WrongUsage, note
+from zdynamo.errors import ZdynamoError
 
-System = Literal["ordinary", "linearizable", "etcd-leader", "etcd-follower"]
+System = Literal["ordinary", "linearizable", "etcd-leader", "etcd-tuned", "etcd-follower"]
 
+ELECTION_MS: dict[System, int] = {"etcd-leader": 1000, "etcd-tuned": 100, "etcd-follower": 1000}
 WARM_UP_SECONDS = 2.0
 LEAD_SECONDS = 0.1  # The measurement starts this long before the fault, to include the requests that are in flight.
-SETTLING_SECONDS = 4.0  # The late p99 covers the requests that are due at least this long after the fault.
+CHOICE_SECONDS = 0.5  # The victim is chosen only this long before the fault, because etcd's leader can change.
+SETTLING_SECONDS = 3.0  # The late p99 covers the requests that are due at least this long after the fault.
 P999_MS_MAX = 100  # The target for ordinary buckets with a node killed or paused.
 LATE_RATIO_MAX = 2  # The target for their late p99 with a node slow or isolated, relative to the p99 without a fault.
 
@@ -60,13 +64,13 @@ LATE_RATIO_MAX = 2  # The target for their late p99 with a node slow or isolated
 class Options(Struct):
     systems: Annotated[Sequence[System], "systems to measure"] = get_args(System)
     faults: Annotated[Sequence[Fault], "faults to inject"] = get_args(Fault)
-    rate: Annotated[int, "requests per second"] = 1000
-    seconds: Annotated[float, "duration of each fault"] = 10.0
-    rounds: Rounds = 1
-    keys: Keys = KEYS
+    rate: Annotated[int, "requests per second, which should be far below the capacity of each system"] = 300
+    seconds: Annotated[float, "duration of each fault"] = 4.0
+    rounds: Rounds = 3
+    keys: Keys = 1000
     release: Annotated[str, "measure the nodes and the client of this release", {"choices": list(COMMITS)}] = ""
     etcd: Annotated[str, "the etcd executable", {"metavar": "PATH"}] = "etcd"
-    etcd_retry_ms: Annotated[int, "retry timeout of etcd's client"] = 100
+    etcd_retry_ms: Annotated[int, "retry timeout of etcd's client"] = 20
 
 
 class Row(Struct):
@@ -92,11 +96,17 @@ class FailureTable(Struct):
     etcd_retry_ms: int
     etcd_version: str = ""
     release: str = ""
+    seconds: float = 0.0
+    keys: int = 0
+    rounds: int = 0
+    measurements: list[Row] = []  # The single rounds, which `results` combines.
+    aborted: list[tuple[System, Fault, str]] = []  # The measurements without a result, each with its error.
 
     @property
     def problems(self) -> list[str]:
         undisturbed = (row for row in self.results if row.fault == "none" and row.failed)
-        return [f"{row.system}: {row.failed} requests failed without a fault" for row in undisturbed]
+        failures = [f"{row.system}: {row.failed} requests failed without a fault" for row in undisturbed]
+        return failures + [f"{system}, {fault}: {error}" for system, fault, error in self.aborted]
 
     @property
     def holds(self) -> bool:
@@ -127,25 +137,42 @@ def run(options: Options) -> FailureTable:
     if reason := why_unavailable():
         raise WrongUsage(reason)
     python = _python_of(options.release)
+    table = FailureTable(
+        results=[],
+        rate=options.rate,
+        etcd_retry_ms=options.etcd_retry_ms,
+        etcd_version=version_of(etcd) if has_etcd else "",
+        release=options.release,
+        seconds=options.seconds,
+        keys=options.keys,
+        rounds=options.rounds,
+    )
 
-    def measure_and_note(system: System, fault: Fault) -> Row:
-        row = measure(system, fault, options, os.path.abspath(etcd), python)
+    def measure_and_note(system: System, fault: Fault) -> Row | None:
+        try:
+            row = measure(system, fault, options, os.path.abspath(etcd), python)
+        except ZdynamoError as error:
+            note(f"{system}, {fault}: {error}")
+            table.aborted.append((system, fault, str(error)))
+            return None
         if not sys.stderr.isatty():  # A terminal shows a progress bar.
             note(f"{system}, {fault}: {row.failed} failed, p99 {row.p99_ms:g} ms, p99.9 {row.p999_ms:g} ms")
         return row
 
     cells = {cell: partial(measure_and_note, *cell) for cell in cells_of(options.systems, options.faults)}
-    rows = [combine(rounds) for rounds in alternate(options.rounds, cells).values()]
-    version = version_of(etcd) if has_etcd else ""
-    return FailureTable(rows, options.rate, options.etcd_retry_ms, version, options.release)
+    for outcomes in alternate(options.rounds, cells).values():
+        if rounds := [row for row in outcomes if row]:
+            table.measurements += rounds
+            table.results.append(combine(rounds))
+    return table
 
 
 def cells_of(systems: Sequence[System], faults: Sequence[Fault]) -> list[tuple[System, Fault]]:
-    """Return the measurements of one round. Without a fault, etcd is measured only once."""
-    cells = dict.fromkeys((system, fault) for fault in faults for system in systems)
-    if ("etcd-leader", "none") in cells:
-        cells.pop(("etcd-follower", "none"), None)
-    return list(cells)
+    """Return the measurements of one round. If they include etcd's leader, its follower is only paused."""
+    cells = [(system, fault) for fault in faults for system in systems]
+    if "etcd-leader" in systems:
+        return [(system, fault) for system, fault in cells if system != "etcd-follower" or fault == "pause"]
+    return cells
 
 
 def measure(system: System, fault: Fault, options: Options, etcd: str, python: str) -> Row:
@@ -155,6 +182,7 @@ def measure(system: System, fault: Fault, options: Options, etcd: str, python: s
         plan = Plan(client, cluster.addresses, options.rate, seconds, options.keys, options.etcd_retry_ms)
         with _load_process(python, plan) as output:
             fault_at = float(next(output)) + WARM_UP_SECONDS
+            _sleep_until(fault_at - CHOICE_SECONDS)
             victim = cluster.choose_victim()
             _sleep_until(fault_at - 2 * LEAD_SECONDS)
             before = cluster.count_puts() if fault == "slow" else {}
@@ -163,7 +191,7 @@ def measure(system: System, fault: Fault, options: Options, etcd: str, python: s
             row = summarize(system, fault, msgspec.json.decode(next(output), type=Trace), options.rate)
         for name, process in cluster.processes.items():
             if process.poll() is not None and (name, fault) != (victim, "kill"):
-                raise SystemFailed(f"{system}, {fault}: node {name} exited with status {process.returncode}")
+                raise SystemFailed(f"node {name} exited with status {process.returncode}")
         if before:
             row.slow_puts_percent = percent_of(victim, before, cluster.count_puts())
     return row
@@ -224,7 +252,7 @@ def _python_of(release: str) -> str:
 
 def _start(system: System, hosts: Hosts, etcd: str, python: str) -> AbstractContextManager[Cluster]:
     if _is_etcd(system):
-        return clusters.etcd(hosts, etcd, fails_leader=system == "etcd-leader")
+        return clusters.etcd(hosts, etcd, election_ms=ELECTION_MS[system], fails_leader=system != "etcd-follower")
     return clusters.zdynamo(hosts, python)
 
 

@@ -94,13 +94,19 @@ def zdynamo(hosts: Hosts, python: str, flags: Sequence[str] = ()) -> Iterator[Cl
 
 
 @contextmanager
-def etcd(hosts: Hosts, program: str, *, fails_leader: bool) -> Iterator[Cluster]:
-    """Start etcd with its default settings. Raises: SystemFailed."""
+def etcd(hosts: Hosts, program: str, *, election_ms: int, fails_leader: bool) -> Iterator[Cluster]:
+    """Start etcd with this election timeout, and otherwise its default settings. Raises: SystemFailed."""
     addresses = [(hosts.ip(name), ETCD_PORT) for name in NAMES]
     members = member_commands(program, addresses)
-    commands = [[*hosts.command(name), *member] for name, member in zip(NAMES, members, strict=True)]
+    flags = etcd_timing_flags(election_ms)
+    commands = [[*hosts.command(name), *member, *flags] for name, member in zip(NAMES, members, strict=True)]
     with running(commands, lambda: all(is_healthy(*address) for address in addresses)) as servers:
         yield Etcd(hosts, servers, fails_leader)
+
+
+def etcd_timing_flags(election_ms: int) -> list[str]:
+    """Return the flags for an election timeout of ten heartbeats, which is also the ratio of etcd's defaults."""
+    return [f"--election-timeout={election_ms}", f"--heartbeat-interval={election_ms // 10}"]
 
 
 def inject(fault: Fault, victim: str, cluster: Cluster, hosts: Hosts) -> None:

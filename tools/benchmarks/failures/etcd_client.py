@@ -20,7 +20,8 @@ from typing import cast
 
 from benchmarks.systems.grpc import Calls, head_of, message_of
 
-BACKOFF_SECONDS = 0.025  # The pause before a probe, and before a retry after an error if no endpoint is healthy.
+BACKOFF_SECONDS = 0.025  # The pause before a retry after an error, if no endpoint is healthy.
+PROBE_PAUSE_SECONDS = 0.005  # Short, because it delays the discovery of a new leader.
 PROBE_KEY = b"health"
 
 Done = Callable[[bool], None]  # Receives True if the call has succeeded.
@@ -130,7 +131,7 @@ class EtcdClient:
     async def probe(self, endpoint: Endpoint) -> None:
         """Restore the endpoint whenever it has failed and responds again. Run until cancelled."""
         while True:
-            await asyncio.sleep(BACKOFF_SECONDS)
+            await asyncio.sleep(PROBE_PAUSE_SECONDS)
             if endpoint.is_connected and not endpoint.is_healthy:
                 request = Request("Range", message_of(PROBE_KEY), 1)
                 request.send(endpoint)
