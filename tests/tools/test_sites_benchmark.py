@@ -3,22 +3,23 @@
 from shutil import which
 
 import pytest
-from benchmarks.page import Section, write_page
+from benchmarks.sections.sites import render
 from benchmarks.wide_area import sites
 from benchmarks.wide_area.sites import Options, SiteLatencies
 from support.hosts import needs_hosts
 
 
-def test_missed_targets_are_reported_and_the_figures_are_published(tmp_path):
+def test_missed_targets_are_reported_and_the_figures_are_published():
     result = SiteLatencies(samples=3, keys=10, refill_s=16, etcd_version="3.4")
     result.add("zdynamo", {"b": {"Get": [60, 69, 90]}, "c": {"Get": [81, 114, 200]}})
     result.add("etcd", {"c": {"Lock": [900, 900, 900]}})
 
-    page = write_page({"sites": Section("", 1, 1.0, sites=result)}, tmp_path).read_text()
+    page = "\n".join(render(result))
 
     assert result.missed_targets == ["Get from C took 114 ms instead of 80", "the refill took 16 s instead of 15"]
-    assert "| Request | zdynamo, B | zdynamo, C | etcd, C |" in page
-    assert "| Get | 69 (90) | 110 (200) | - |" in page
+    assert "| Request | Consistency | zdynamo, B | zdynamo, C | etcd, C |" in page
+    assert "| Get | Eventual | 69 (90) | 110 (200) | - |" in page
+    assert "| Lock | Linearizable | - | - | 900 (900) |" in page
 
 
 @pytest.mark.release

@@ -10,12 +10,14 @@ from typing import Any
 from harness.cluster import wait_until
 from harness.hosts import Hosts
 
+from benchmarks.failures.clusters import etcd_timing_flags
 from benchmarks.systems.etcd import is_healthy, is_leader, member_commands
 from benchmarks.systems.system import TIMEOUT_SECONDS, VALUE, SystemFailed, running
-from benchmarks.wide_area.deployment import HOME, SITES
+from benchmarks.wide_area.deployment import HOME, ROUND_TRIPS_MS, SITES
 
 PORT = 2379
 LEASE_SECONDS = 600
+ELECTION_MS = 10 * max(ROUND_TRIPS_MS.values())  # The minimum that etcd's tuning guide advises.
 
 
 class Member:
@@ -53,10 +55,11 @@ class Member:
 
 @contextmanager
 def running_etcd(hosts: Hosts, program: str) -> Iterator[None]:
-    """Start etcd with its default settings, and move its leader home. Raises: ClusterFailed, SystemFailed."""
+    """Start etcd, and move its leader home. Raises: ClusterFailed, SystemFailed."""
     addresses = {site: (_ip(hosts, site), PORT) for site in SITES}
     members = member_commands(program, list(addresses.values()))
-    commands = [[*hosts.command(f"{site}1"), *member] for site, member in zip(SITES, members, strict=True)]
+    flags = etcd_timing_flags(ELECTION_MS)
+    commands = [[*hosts.command(f"{site}1"), *member, *flags] for site, member in zip(SITES, members, strict=True)]
     with running(commands, lambda: all(is_healthy(*address) for address in addresses.values())):
         leader = max(SITES, key=lambda site: is_leader(*addresses[site]))
         with closing(Member(hosts, HOME)) as home, closing(Member(hosts, leader)) as current:
