@@ -1,15 +1,13 @@
-"""`tools/bench.py service-level` and `overload`: their figures, their sections of the page, and small runs."""
+"""`tools/bench.py service-level` and `overload`: their figures, the section of the page, and small runs."""
 
 import sys
 
-import msgspec
 import pytest
 from benchmarks.open_loop import overload, service_level, targets
 from benchmarks.open_loop.clients import Usage, summarize
 from benchmarks.open_loop.counting_node import WITHOUT_MAJORITY
 from benchmarks.open_loop.worker import AttemptCounter, Call, Trace
-from benchmarks.page import Section, write_page
-from benchmarks.report import Report
+from benchmarks.sections.service_level import render
 from harness.cluster import kill, node_status
 from harness.cpu_limit import Quota
 from harness.runner import parse_options, to_document
@@ -33,15 +31,6 @@ DOUBLE_LOAD = overload.Row(
 def small_nodes(monkeypatch):
     monkeypatch.setenv("ZDYNAMO_CLUSTER_PARTITIONS", "16")
     monkeypatch.setenv("ZDYNAMO_STORAGE_REAP_INTERVAL_MS", "100")
-
-
-def save_and_render(name, sections, folder):
-    report = Report()
-    for section in sections:
-        report.add(name, section)
-    (folder / "generated").mkdir()
-    saved = msgspec.json.decode(msgspec.json.encode(report), type=Report)
-    return write_page(saved.sections, folder).read_text()
 
 
 def test_a_call_that_ends_after_the_interval_counts_for_the_latency_but_not_the_goodput():
@@ -98,36 +87,22 @@ def test_an_overload_that_does_not_saturate_the_nodes_is_reported():
     ]
 
 
-def test_a_repeated_run_does_not_replace_a_failed_one(tmp_path):
-    rows = [replace(JOIN, p999_ms=900, failed=5, state="running"), JOIN, JOIN]
-    runs = [Section("", 1, 0, service_level=service_level.Result(9, [row]), source="same") for row in rows]
+def test_good_rounds_do_not_hide_a_bad_one():
+    rows = [replace(JOIN, p999_ms=900, state="running"), JOIN, JOIN]
 
-    text = save_and_render("service-level", runs, tmp_path)
+    text = "\n".join(render(service_level.Result(9, rows)))
 
-    assert "| Join, unfinished | zdynamo |" in text
-    assert "| 30 (30 to 900) | 5 |" in text
-
-
-def test_slow_nodes_have_a_table_and_a_plot(tmp_path):
-    result = overload.Result(cores=0.1, clients=4, stall_seconds=3, recovery_seconds=12, rows=[DOUBLE_LOAD])
-
-    text = save_and_render("overload", [Section("", 1, 10, overload=result)], tmp_path)
-
-    assert "| 200% | zdynamo | 50 | 30 | 0 | 1.00 | 4 | 7 | 0 | 0 + 0.3 |" in text
-    assert "p99, ms" in (tmp_path / "generated" / "overload.svg").read_text()
+    assert "| Join, unfinished | Missed |" in text
+    assert "| 30 (30 to 900) | 0 |" in text
 
 
-def test_tables_and_plots_omit_a_baseline(tmp_path):
-    loads = [DOUBLE_LOAD, replace(DOUBLE_LOAD, system="zdynamo 0.7")]
-    slow = overload.Result(cores=0.1, clients=4, stall_seconds=3, recovery_seconds=12, rows=loads)
-    joins = service_level.Result(9, [JOIN, replace(JOIN, system="zdynamo 0.7")])
-    sections = {"overload": Section("", 1, 10, overload=slow), "service-level": Section("", 1, 0, service_level=joins)}
-    (tmp_path / "generated").mkdir()
+def test_the_section_omits_a_baseline_and_names_an_aborted_situation():
+    rows = [JOIN, replace(JOIN, system="zdynamo 0.7", failed=5)]
 
-    text = write_page(sections, tmp_path).read_text()
+    text = "\n".join(render(service_level.Result(9, rows, aborted=["kill"])))
 
-    assert text.count("| zdynamo |") == 2
-    assert "zdynamo 0.7" not in text + (tmp_path / "generated" / "overload.svg").read_text()
+    assert "| Join | Met | 1 | 30 | 30 | 30 | 0 | 0 + 0.3 |" in text
+    assert 'The situation "kill" ended with an error' in text
 
 
 def test_an_unknown_baseline_is_a_usage_error():

@@ -42,7 +42,7 @@ class Interval(Struct, kw_only=True):
     p50_ms: float
     p99_ms: float
     p999_ms: float
-    attempts: float | None  # Per call that was first sent in the interval. None for etcd.
+    attempts: float | None  # Per call that was first sent in the interval. None if there was none.
     client_cores: float
     node_cores: float  # Of all nodes together.
     other_cores: float  # Includes this tool.

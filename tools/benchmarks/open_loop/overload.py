@@ -2,7 +2,7 @@
 
 Each node is limited to a share of a core. The capacity is the goodput with 256 gets and puts in flight. Several client
 processes then offer shares of it, regardless of the responses. All versions of zdynamo receive the same rates, which
-follow the highest of their capacities. etcd has three members, and receives shares of its own capacity.
+follow the highest of their capacities.
 
   steady  Each of --loads. After the highest, the load returns to 50%, and the recovery is measured.
   stall   At 50%, all nodes stop for --stall-seconds. The figures cover the stall and the recovery.
@@ -13,7 +13,7 @@ intended send time.
 
 Exits with 1 if this checkout failed a request at a steady 50% or less, or if overloaded nodes had CPU time to spare.
 
-    tools/bench.py overload --baseline 0.7 --etcd etcd
+    tools/bench.py overload --baseline 0.7
     tools/bench.py overload --work steady --nodes 5 --loads 2 --baseline HEAD~1 --rounds 3 --json
 """
 
@@ -33,12 +33,10 @@ from harness.runner import CheckedResult
 from msgspec import Struct
 from msgspec.structs import asdict
 
-from benchmarks.failures.load import DEADLINE_SECONDS
 from benchmarks.open_loop import counting_node, targets
 from benchmarks.open_loop.clients import Interval, running_clients, summarize
-from benchmarks.open_loop.targets import CURRENT, Etcd, Target, Zdynamo
+from benchmarks.open_loop.targets import CURRENT, Zdynamo
 from benchmarks.open_loop.worker import Call
-from benchmarks.systems.etcd import are_healthy
 from zdynamo.console import note
 from zdynamo.devtools.local_cluster import ClusterFailed
 
@@ -64,7 +62,6 @@ class Options(Struct):
     recovery_seconds: Annotated[float, "time for which a recovery is observed"] = 12.0
     rounds: Annotated[int, "number of rounds, in which the versions alternate"] = 1
     baseline: targets.Baselines = ()
-    etcd: targets.EtcdProgram = ""
     expiring: Annotated[int, "no effect; the command service-level measures a wave of expiries"] = 0
 
 
@@ -77,8 +74,8 @@ class Row(Interval, kw_only=True):
     load: float  # The offered rate, as a share of `capacity_s`.
     capacity_s: float
     recovery_s: float | None
-    hints: int | None  # This count and the next include the warm-up and the recovery. They are None for etcd.
-    without_majority: int | None
+    hints: int  # This count and the next include the warm-up and the recovery.
+    without_majority: int
 
     @property
     def goodput_percent(self) -> float:
@@ -100,16 +97,12 @@ class Result(CheckedResult):
 
 def run(options: Options) -> Result:
     """Measure each load on each system. Raises: ClusterFailed, RequestError, SystemFailed, WrongUsage."""
-    etcd = options.etcd and targets.find_etcd(options.etcd)
     pythons = targets.find_interpreters(options.baseline)
     result = Result(options.cores, options.clients, options.stall_seconds, options.recovery_seconds)
     for nodes in options.nodes:
         with ExitStack() as stack:
             clusters = {name: stack.enter_context(started(each, nodes, options.keys)) for name, each in pythons.items()}
             result.rows += _compare(clusters, options)
-    if etcd:
-        with targets.running_etcd(etcd, keys=options.keys, retry_s=DEADLINE_SECONDS) as cluster:
-            result.rows += _compare({cluster.name: cluster}, options)
     result.problems = [problem for row in result.rows for problem in find_problems(row, options.cores)]
     return result
 
@@ -141,7 +134,7 @@ def started(python: str, nodes: int, keys: int) -> Iterator[Zdynamo]:
         yield cluster
 
 
-def _compare(clusters: Mapping[str, Target], options: Options) -> Iterator[Row]:
+def _compare(clusters: Mapping[str, Zdynamo], options: Options) -> Iterator[Row]:
     capacity_s = options.capacity or max(_measure_capacity(name, each, options) for name, each in clusters.items())
     for work in options.work:
         for load in options.loads if work == "steady" else [NORMAL_LOAD]:
@@ -151,7 +144,7 @@ def _compare(clusters: Mapping[str, Target], options: Options) -> Iterator[Row]:
                 yield from rows
 
 
-def _measure_capacity(name: str, cluster: Target, options: Options) -> float:
+def _measure_capacity(name: str, cluster: Zdynamo, options: Options) -> float:
     with (
         running_clients(cluster.python, cluster.plan, options.clients) as clients,
         cpu_limit(cluster.processes, options.cores),
@@ -161,7 +154,7 @@ def _measure_capacity(name: str, cluster: Target, options: Options) -> float:
     return capacity_s
 
 
-def _measure(name: str, cluster: Target, *, work: Work, load: float, capacity_s: float, options: Options) -> Row:
+def _measure(name: str, cluster: Zdynamo, *, work: Work, load: float, capacity_s: float, options: Options) -> Row:
     has_recovery = work == "stall" or NORMAL_LOAD < load == max(options.loads)
     before = _count_when_recovered(cluster)
     with (
@@ -187,7 +180,6 @@ def _measure(name: str, cluster: Target, *, work: Work, load: float, capacity_s:
     if any(each.poll() is not None for each in cluster.processes):
         raise ClusterFailed(f"a node of {name} exited during the measurement")
     counts = _count_when_recovered(cluster) - before
-    has_counts = isinstance(cluster, Zdynamo)
     row = Row(
         system=name,
         nodes=len(cluster.processes),
@@ -195,20 +187,17 @@ def _measure(name: str, cluster: Target, *, work: Work, load: float, capacity_s:
         load=load,
         capacity_s=capacity_s,
         recovery_s=recovery_time(trace.calls, relieved.at_s) if has_recovery else None,
-        hints=counts["hints.replayed"] if has_counts else None,
-        without_majority=counts[counting_node.WITHOUT_MAJORITY] if has_counts else None,
+        hints=counts["hints.replayed"],
+        without_majority=counts[counting_node.WITHOUT_MAJORITY],
         **asdict(summarize(trace, first, last)),
     )
     note(f"{name}, {row.nodes} nodes, {work} at {load:.0%}: goodput {row.goodput_percent:.0f}%, {row.failed:,} failed")
     return row
 
 
-def _count_when_recovered(cluster: Target) -> Counter[str]:
+def _count_when_recovered(cluster: Zdynamo) -> Counter[str]:
     """Wait until all nodes are up and have delivered their hints, and return the sums of their counters."""
     totals: Counter[str] = Counter()
-    if isinstance(cluster, Etcd):
-        wait_until(partial(are_healthy, cluster.members))
-        return totals
     cluster.wait_ready(HANDOFF_SECONDS)
     wait_until(lambda: not any(node_status(child).hints for child in cluster.children), HANDOFF_SECONDS)
     for child in cluster.children:

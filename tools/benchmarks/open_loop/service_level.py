@@ -8,12 +8,12 @@ milliseconds, and count from the intended send time. Each situation starts from 
   expiry      A wave of keys expires at the same time, and the nodes remove them.
   join        A fourth node joins, and the former owners remove the partitions that moved.
   refill      A node loses its disk and recovers. It is measured only on request.
-  pause       A node receives SIGSTOP. In etcd, it is the leader.
-  kill        A node receives SIGKILL. In etcd, it is the leader.
+  pause       A node receives SIGSTOP.
+  kill        A node receives SIGKILL.
 
 Exits with 1 if this checkout failed a request or missed the p99.9, or if the nodes did not begin some background work.
 
-    tools/bench.py service-level --baseline 0.7 --etcd etcd
+    tools/bench.py service-level --baseline 0.7
     tools/bench.py service-level --work pause --rate 1500 --keys 10000 --baseline HEAD~1 --rounds 3
     tools/bench.py service-level --data build/keys --prepare     only create the data, for later runs with --data
 """
@@ -25,7 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
-from harness.cluster import node_status, run_folder, wait_until
+from harness.cluster import node_status, run_folder
 from harness.large_data import prepare_data, put_expiring, restored_data, start_and_count
 from harness.measurement import Keys, alternate
 from harness.output import show_rows
@@ -36,17 +36,16 @@ from msgspec.structs import asdict
 from benchmarks.open_loop import situations, targets
 from benchmarks.open_loop.clients import Interval, running_clients, summarize
 from benchmarks.open_loop.situations import Observe, State
-from benchmarks.open_loop.targets import CURRENT, Target, Zdynamo
-from benchmarks.systems.etcd import are_healthy
+from benchmarks.open_loop.targets import CURRENT, Zdynamo
 from zdynamo.console import WrongUsage, note
 from zdynamo.devtools.local_cluster import ClusterFailed
+from zdynamo.errors import ZdynamoError
 
 Work = Literal["healthy", "compaction", "expiry", "join", "refill", "pause", "kill"]
 
 P999_MS_MAX = 300
-TIMED: tuple[Work, ...] = ("healthy", "pause", "kill")  # These last --seconds. etcd runs them in this order.
+TIMED: tuple[Work, ...] = ("healthy", "pause", "kill")  # These last --seconds.
 SIGNALS = {"pause": signal.SIGSTOP, "kill": signal.SIGKILL}
-ETCD_RETRY_SECONDS = 0.1
 WARM_UP_SHARE = 0.2  # Of --seconds.
 LEAD_SECONDS = 0.1  # A measurement starts this long before its situation, to include the requests in flight.
 POLL_SECONDS = 0.5
@@ -63,7 +62,6 @@ class Options(Struct):
     seconds_max: Annotated[float, "time after which unfinished background work is no longer measured"] = 120.0
     rounds: Annotated[int, "number of rounds, in which the versions alternate"] = 1
     baseline: targets.Baselines = ()
-    etcd: targets.EtcdProgram = ""
     data: Annotated[Path | None, "directory that keeps the initial data for later runs"] = None
     prepare: Annotated[bool, "create the initial data in --data, and measure nothing"] = False
 
@@ -83,6 +81,7 @@ class Row(Interval, kw_only=True):
 class Result(CheckedResult):
     keys: int
     results: list[Row] = []
+    aborted: list[Work] = []  # The situations without a result. Their errors are in `problems`.
 
     def legacy_fields(self) -> dict[str, object]:
         """Add the fields that the rows of the command `throttle` had in 0.7."""
@@ -91,10 +90,9 @@ class Result(CheckedResult):
 
 
 def run(options: Options) -> Result:
-    """Measure each situation on each system. Raises: ClusterFailed, RequestError, SystemFailed, WrongUsage."""
+    """Measure each situation on each version. Raises: ClusterFailed if the data cannot be created, WrongUsage."""
     if options.prepare and not options.data:
         raise WrongUsage("--prepare needs a directory for the data: pass --data PATH")
-    etcd = options.etcd and targets.find_etcd(options.etcd)
     pythons = targets.find_interpreters(options.baseline)
     result = Result(options.keys)
     with run_folder("keys") as temporary:
@@ -103,12 +101,13 @@ def run(options: Options) -> Result:
             return result
         for work in options.work:
             versions = {name: partial(_measure_copy, name, each, data, work, options) for name, each in pythons.items()}
-            for rows in alternate(options.rounds, versions, work).values():
-                result.results += rows
-    if etcd and set(TIMED).intersection(options.work):
-        for _ in range(options.rounds):
-            result.results += _measure_etcd(etcd, options)
-    result.problems = [problem for row in result.results for problem in find_problems(row)]
+            try:
+                for rows in alternate(options.rounds, versions, work).values():
+                    result.results += rows
+            except ZdynamoError as error:
+                result.aborted.append(work)
+                result.problems.append(f"{work}: {error}")
+    result.problems += [problem for row in result.results for problem in find_problems(row)]
     return result
 
 
@@ -129,21 +128,12 @@ def _measure_copy(name: str, python: str, data: Path, work: Work, options: Optio
         return _measure(name, cluster, work, options)
 
 
-def _measure_etcd(program: str, options: Options) -> Iterator[Row]:
-    with targets.running_etcd(program, keys=options.keys, retry_s=ETCD_RETRY_SECONDS) as cluster:
-        for work in (each for each in TIMED if each in options.work):
-            for process in cluster.processes:
-                process.send_signal(signal.SIGCONT)
-            wait_until(partial(are_healthy, cluster.members))
-            yield _measure(cluster.name, cluster, work, options)
-
-
-def _measure(name: str, cluster: Target, work: Work, options: Options) -> Row:
+def _measure(name: str, cluster: Zdynamo, work: Work, options: Options) -> Row:
     rate = _choose_rate(cluster, options)
-    victim = cluster.choose_victim()
+    victim = cluster.processes[0]  # The seed of the other nodes, and the client's first address.
     with running_clients(cluster.python, cluster.plan) as clients:
         starts_at_s = time.time() + WARM_UP_SHARE * options.seconds
-        if work == "expiry" and isinstance(cluster, Zdynamo):
+        if work == "expiry":
             starts_at_s += max(1.0, options.expiring / PUTS_PER_S_MIN)
             put_expiring(cluster, options.expiring, at_s=starts_at_s)
         warm_up = clients.read_usage(cluster.processes)
@@ -157,7 +147,7 @@ def _measure(name: str, cluster: Target, work: Work, options: Options) -> Row:
         last = clients.read_usage(cluster.processes)
         trace = clients.finish()
     if any(each.poll() is not None and (each, work) != (victim, "kill") for each in cluster.processes):
-        raise ClusterFailed(f"{work}: a node of {name} exited during the measurement")
+        raise ClusterFailed(f"a node of {name} exited during the measurement")
     undisturbed = summarize(trace, warm_up, first)
     row = Row(
         system=name,
@@ -173,19 +163,18 @@ def _measure(name: str, cluster: Target, work: Work, options: Options) -> Row:
     return row
 
 
-def _choose_rate(cluster: Target, options: Options) -> float:
+def _choose_rate(cluster: Zdynamo, options: Options) -> float:
     if not options.load:
         return options.rate
     with running_clients(cluster.python, cluster.plan) as clients:
         return options.load * clients.measure_capacity(options.seconds / 2)
 
 
-def _run_situation(cluster: Target, work: Work, options: Options) -> State:
+def _run_situation(cluster: Zdynamo, work: Work, options: Options) -> State:
     """Start any background work, and return the latest state that shows progress when it ends or the time is up."""
     if work in TIMED:
         time.sleep(options.seconds)
         return "done"
-    assert isinstance(cluster, Zdynamo)
     end_s = time.monotonic() + options.seconds_max
     observe = _start_work(cluster, work, options)
     state: State = "waiting"

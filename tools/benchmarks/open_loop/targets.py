@@ -1,11 +1,8 @@
-"""The clusters that receive the load: versions of zdynamo, and etcd."""
+"""The clusters that receive the load: this checkout, and other versions of zdynamo."""
 
-import os
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
-from shutil import which
 from subprocess import Popen
 from typing import Annotated
 
@@ -14,17 +11,13 @@ from harness.releases import COMMITS, build_release, find_commit
 from peers import find_python
 
 from benchmarks.open_loop.worker import Plan
-from benchmarks.systems.etcd import followers_and_leader, running_members
 from benchmarks.systems.remote import TOOLS
-from benchmarks.systems.system import version_of
-from benchmarks.volume.etcd import fill
-from zdynamo.console import WrongUsage, note
-from zdynamo.devtools.local_cluster import HOST, Child
+from zdynamo.console import WrongUsage
+from zdynamo.devtools.local_cluster import Child
 
 CURRENT = "zdynamo"  # The name of this checkout in the results.
 
 Baselines = Annotated[Sequence[str], "also measure these releases since 0.7, git commits, or checkouts with a .venv"]
-EtcdProgram = Annotated[str, "also measure this etcd executable", {"metavar": "PATH"}]
 
 
 class Zdynamo(KillableCluster):
@@ -42,10 +35,6 @@ class Zdynamo(KillableCluster):
     def processes(self) -> list[Popen[bytes]]:
         return [child.process for child in self.children if child.process]
 
-    def choose_victim(self) -> Popen[bytes]:
-        """Return the seed of the other nodes, which is also the client's first address."""
-        return self.processes[0]
-
     def stop(self) -> None:
         for process in self.processes:
             process.kill()  # The data is discarded, and a paused node would not act on SIGTERM.
@@ -58,41 +47,6 @@ class Zdynamo(KillableCluster):
         child.program = self._program
         child.environment["PYTHONPATH"] = str(TOOLS)
         return child
-
-
-class Etcd:
-    """A running etcd cluster."""
-
-    def __init__(self, name: str, members: dict[int, Popen[bytes]], plan: Plan) -> None:
-        self.name = name
-        self.members = members  # By client port.
-        self.processes = list(members.values())
-        self.python = sys.executable
-        self.plan = plan
-
-    def choose_victim(self) -> Popen[bytes]:
-        """Return the leader."""
-        return self.members[followers_and_leader(self.members)[-1]]
-
-
-Target = Zdynamo | Etcd
-
-
-@contextmanager
-def running_etcd(program: str, *, keys: int, retry_s: float) -> Iterator[Etcd]:
-    """Start three members, and store the keys. Raises: ClusterFailed, SystemFailed."""
-    note(f"storing {keys:,} keys in etcd")
-    with running_members(program) as members:
-        fill(followers_and_leader(members)[-1], keys)
-        plan = Plan([f"{HOST}:{port}" for port in members], keys, retry_s)
-        yield Etcd(f"etcd {version_of(program)}", {port: each.process for port, each in members.items()}, plan)
-
-
-def find_etcd(program: str) -> str:
-    """Return the absolute path of an executable. Raises: WrongUsage."""
-    if path := which(program):
-        return os.path.abspath(path)
-    raise WrongUsage(f"{program} was not found: install etcd, or pass its path to --etcd")
 
 
 def find_interpreters(baselines: Sequence[str]) -> dict[str, str]:

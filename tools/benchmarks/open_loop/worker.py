@@ -19,7 +19,6 @@ from itertools import count, cycle
 import msgspec
 from msgspec import Struct
 
-from benchmarks.failures import etcd_client
 from benchmarks.failures.load import DEADLINE_SECONDS, SETUP_MS
 from zdynamo import AsyncClient
 from zdynamo.client.io.sockets import Sockets
@@ -36,7 +35,6 @@ Request = Callable[[bool, bytes], Awaitable[str]]  # Takes `is_put` and a key, a
 class Plan(Struct):
     addresses: list[str]
     keys: int
-    etcd_retry_s: float = 0.0  # If zero, the addresses are those of zdynamo.
     seed: int = 0
 
 
@@ -136,7 +134,7 @@ class Sender:
 
 
 @asynccontextmanager
-async def _zdynamo(plan: Plan) -> AsyncIterator[Request]:
+async def _connect(plan: Plan) -> AsyncIterator[Request]:
     async def request(is_put: bool, key: bytes) -> str:
         try:
             if is_put:
@@ -152,20 +150,10 @@ async def _zdynamo(plan: Plan) -> AsyncIterator[Request]:
         yield request
 
 
-@asynccontextmanager
-async def _etcd(plan: Plan) -> AsyncIterator[Request]:
-    async def request(is_put: bool, key: bytes) -> str:
-        return "" if await client.request(is_put, key) else "DeadlineExceeded"
-
-    async with etcd_client.connected(plan.addresses, VALUE, plan.etcd_retry_s, DEADLINE_SECONDS) as client:
-        yield request
-
-
 async def _run(plan: Plan) -> Trace:
     attempts = AttemptCounter()
     attempts.install()
-    connect = _etcd if plan.etcd_retry_s else _zdynamo
-    async with connect(plan) as request, asyncio.TaskGroup() as tasks:
+    async with _connect(plan) as request, asyncio.TaskGroup() as tasks:
         sender = Sender(request, plan, tasks)
         gc.freeze()  # The collector keeps its default thresholds, but does not scan the imported modules.
         print(flush=True)
