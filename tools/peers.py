@@ -1,22 +1,23 @@
 #!/usr/bin/env python3
 """Run the same load on zdynamo, on an earlier release and, if installed, on Redis or Valkey and etcd.
 
-Install these systems from your distribution or from conda-forge. Each runs with three nodes, 10,000 keys and 100-byte
-values. Compare configurations with the same durability:
+Each system runs with three nodes, 10,000 keys and 100-byte values. Use etcd 3.5 or later. Systems are compared if they
+have the same durability:
 
-    in memory at two nodes              zdynamo, memory    Redis, WAIT 1
-    on disk (fsync) at two nodes        zdynamo, fsync     etcd, fsync        --baseline
+    in memory at two nodes          --systems memory redis
+    on disk (fsync) at two nodes    --systems fsync etcd redis-fsync, and --baseline
 
 A row is OP[-DRIVER][+FEATURE]:IN_FLIGHT. OP is put, get or mixed (half of each). By default, one minimal client
 pipelines the requests. The other drivers are:
 
     connections      one independent client per request in flight
-    async, blocking  AsyncClient with one task per request, or Client; etcd uses aetcd
+    async, blocking  AsyncClient with one task per request, or Client; etcd uses aetcd, and Redis redis-py
     linearizable     one minimal client and a linearizable bucket (on disk only)
     redis, http      one gateway, with one connection per request; etcd uses gRPC or JSON (on disk only)
 
 The features are context and ttl (arguments of each put), token (a cluster key) and watch (of another key). They are
-measured on disk only, and only on zdynamo.
+measured on disk only, and only on zdynamo. Two more features select the guarantee: linearizable (zdynamo's bucket) and
+serializable (etcd's gets, which are otherwise linearizable).
 
 The compared clusters run together, and each round measures them in turn, in alternating order. A ratio is the median,
 over the rounds, of zdynamo's throughput divided by the other system's. Other figures are medians over all of a
@@ -54,6 +55,7 @@ from harness.output import show_rows, track
 from harness.releases import COMMITS, build_release
 from harness.runner import run_tool
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo import __version__
 from zdynamo.console import WrongUsage, note
@@ -66,10 +68,22 @@ ROWS = (
     *(f"{op}-{driver}:{count}" for driver, op, count in product(("connections", "redis"), ("put", "get"), (4, 8, 16))),
     "put:256",
     *(f"{op}{driver}:64" for driver in DRIVERS for op in ("put", "get")),
-    *(f"put-async+{feature}:64" for feature in FEATURES["async"]),
+    *(f"put-async+{feature}:64" for feature in ("context", "ttl", "token", "watch")),
 )
-SYSTEMS = ("memory", "redis", "fsync", "etcd")
+PUBLISHED_CLIENTS = (("-async", 1), ("-async", 64), ("-connections", 16), ("", 64))  # Driver and requests in flight.
+PUBLISHED_ROWS = (
+    *(
+        f"{op}{driver}{feature}:{count}"
+        for (driver, count), op, feature in product(PUBLISHED_CLIENTS, ("put", "get"), ("", "+linearizable"))
+    ),
+    *(f"get{driver}+serializable:{count}" for driver, count in PUBLISHED_CLIENTS),
+    *(f"{op}-{gateway}:16" for gateway in ("redis", "http+linearizable") for op in ("put", "get")),
+)
+DEFAULT_SYSTEMS = ("memory", "redis", "fsync", "etcd")
+SYSTEMS = (*DEFAULT_SYSTEMS, "redis-fsync")
 MEMORY, FSYNC, BASELINE = "zdynamo, memory", "zdynamo, fsync", "zdynamo, baseline"
+ETCD = "etcd, fsync"
+REDIS_FSYNC = "Redis, fsync"
 
 Executables = Annotated[Sequence[str], "one executable per version", {"action": "extend", "metavar": "PATH"}]
 Baseline = Annotated[str, f"also measure a release ({', '.join(COMMITS)}), or another checkout that has a .venv"]
@@ -80,14 +94,16 @@ class Peer(Struct):
     """Another database to compare zdynamo with, and how to find and start it."""
 
     title: str
+    database: str  # Also the name of the option for its executables.
     programs: tuple[str, ...]  # Alternative executable names.
     start: Callable[[str], AbstractContextManager[System]]
     durability: str
 
 
 PEERS = {
-    "redis": Peer("Redis, WAIT 1", ("redis-server", "valkey-server"), redis, MEMORY),
-    "etcd": Peer("etcd, fsync", ("etcd",), etcd, FSYNC),
+    "redis": Peer("Redis, WAIT 1", "redis", ("redis-server", "valkey-server"), redis, MEMORY),
+    "redis-fsync": Peer(REDIS_FSYNC, "redis", ("redis-server", "valkey-server"), partial(redis, fsync=True), FSYNC),
+    "etcd": Peer(ETCD, "etcd", ("etcd",), etcd, FSYNC),
 }
 
 
@@ -99,11 +115,23 @@ class Installation(Struct):
     rounds: int
     start_peer: Start | None = None  # None for zdynamo.
     python: str = sys.executable
+    database: str = "zdynamo"
 
     def can_measure(self, workload: Workload) -> bool:
         if self.durability == MEMORY:
             return not workload.feature and workload.driver not in ("linearizable", "redis", "http")
-        return not (self.start_peer and workload.feature)
+        if workload.feature == "serializable":
+            return self.database == "etcd"
+        if self.database == "redis":
+            return not workload.feature and workload.driver not in ("linearizable", "http")
+        return self.database == "zdynamo" or workload.feature in ("", "linearizable")
+
+    def equivalent_of(self, workload: Workload) -> Workload:
+        """Return the workload to run for a row. A peer runs once for all rows that differ only on zdynamo."""
+        if self.database == "zdynamo":
+            return workload
+        driver = {"redis": "connections", "linearizable": ""}.get(workload.driver, workload.driver)
+        return replace(workload, driver=driver, feature="" if workload.feature == "linearizable" else workload.feature)
 
     def start(self, workloads: list[Workload]) -> RemoteSystem:
         ours = partial(zdynamo, workloads, fsync=self.durability == FSYNC)
@@ -151,6 +179,10 @@ class Comparison(Struct):
     def holds(self) -> bool:
         return bool(self.results) and all(row.ops_s and not row.errors for row in self.results)
 
+    def find(self, label: str, system: str) -> Row | None:
+        """Return a system's result for a row such as `put:64`, if it was measured."""
+        return next((row for row in self.results if (row.label, row.system) == (label, system)), None)
+
     def compared_systems(self) -> list[str]:
         return list(dict.fromkeys(name for row in self.results for name in row.ratios))
 
@@ -171,8 +203,8 @@ def parse_row(text: str) -> Workload:
         remedy = f"this driver has the features {', '.join(FEATURES[row.driver])}"
     elif row.feature in ("context", "ttl") and row.op == "get":
         remedy = f"{row.feature} is an argument of put"
-    elif row.driver == "linearizable" and row.op == "mixed":
-        remedy = "use put or get with this driver"
+    elif row.feature == "serializable" and row.op == "put":
+        remedy = "serializable is an argument of get"
     elif row.driver == "blocking" and row.in_flight > 1:
         remedy = "a blocking client has one request in flight"
     else:
@@ -183,13 +215,16 @@ def parse_row(text: str) -> Workload:
 class Options(Struct):
     in_flight: Annotated[Sequence[int], "measure only put:N and get:N"] = ()
     rows: Annotated[Sequence[Workload], "measure only these rows", {"type": parse_row}] = ()
-    systems: Annotated[Sequence[str], "memory and fsync are zdynamo", {"choices": SYSTEMS}] = SYSTEMS
+    systems: Annotated[Sequence[str], "memory and fsync are zdynamo", {"choices": SYSTEMS}] = DEFAULT_SYSTEMS
     baseline: Baseline = ""
     seconds: Seconds = SECONDS
     rounds: Rounds = 5
     peer_rounds: PeerRounds = 0
     redis: Executables = ()
     etcd: Executables = ()
+
+
+PUBLISHED = Options(rows=tuple(map(parse_row, PUBLISHED_ROWS)), systems=("fsync", "etcd", "redis-fsync"), rounds=3)
 
 
 def run(options: Options) -> Comparison:
@@ -221,14 +256,14 @@ def present(options: Options) -> Iterator[tuple[str, Installation]]:
             yield title, Installation(__version__, title, rounds)
             continue
         peer = PEERS[name]
-        programs = getattr(options, name) or [next(filter(which, peer.programs), name)]
+        programs = getattr(options, peer.database) or [next(filter(which, peer.programs), peer.database)]
         for program in programs:
             if found := which(program):
                 version, start = version_of(found), partial(peer.start, str(Path(found).absolute()))
                 title = peer.title.replace(",", f" {version},") if len(programs) > 1 else peer.title
-                yield title, Installation(version, peer.durability, peer_rounds, start)
+                yield title, Installation(version, peer.durability, peer_rounds, start, database=peer.database)
             else:
-                note(f"{program} was not found: install it, or pass --{name} PATH")
+                note(f"{program} was not found: install it, or pass --{peer.database} PATH")
 
 
 def find_python(baseline: str) -> str:
@@ -263,20 +298,24 @@ def _alternate(
     """Start each system once, and measure each workload on the systems in turn, reversing the order every round."""
     supported = {title: list(filter(system.can_measure, workloads)) for title, system in systems.items()}
     titles = [title for title in systems if supported[title]]
-    schedule = [
-        (workload, title)
+    schedule = dict.fromkeys(
+        (number, systems[title].equivalent_of(workload), title)
         for number in range(max((systems[title].rounds for title in titles), default=0))
         for workload, title in product(workloads, titles[::-1] if number % 2 else titles)
         if number < systems[title].rounds and workload in supported[title]
-    ]
+    )
     samples = defaultdict(list)
     with ExitStack() as stack:
         running = {title: stack.enter_context(closing(systems[title].start(supported[title]))) for title in titles}
         for system in running.values():
             system.wait_ready()
-        for workload, title in track(schedule, "measuring") if schedule else ():
+        for _, workload, title in track(list(schedule), "measuring") if schedule else ():
             samples[workload, title].append(running[title].measure(workload, seconds))
-    return samples
+    return {
+        (workload, title): samples[systems[title].equivalent_of(workload), title]
+        for title in titles
+        for workload in supported[title]
+    }
 
 
 def python_version() -> str:

@@ -1,11 +1,15 @@
 """The comparison with Redis and etcd."""
 
 from argparse import ArgumentTypeError
+from pathlib import Path
 
 import peers
 import pytest
-from benchmarks.systems import grpc, http, redis
+from benchmarks.sections.peers import render
+from benchmarks.systems import etcd, grpc, http, redis
 from benchmarks.systems.system import VALUE, Sample, Workload
+
+from zdynamo.console import WrongUsage
 
 
 @pytest.mark.release
@@ -20,6 +24,43 @@ def test_missing_peers_are_reported_and_zdynamo_is_measured(capsys: pytest.Captu
         (op, system) for op in ops for system in ("zdynamo, memory", "zdynamo, fsync")
     ]
     assert "/nowhere was not found: install it, or pass --etcd PATH" in capsys.readouterr().err
+
+
+@pytest.mark.release
+def test_every_client_can_use_a_linearizable_bucket() -> None:
+    labels = ["put-linearizable:4", *(f"mixed-{driver}+linearizable:4" for driver in ("connections", "async", "http"))]
+
+    measured = peers.run(
+        peers.Options(rows=list(map(peers.parse_row, labels)), systems=["fsync"], seconds=0.2, rounds=1)
+    )
+
+    assert measured.holds
+    assert [row.label for row in measured.results] == labels
+
+
+def test_the_page_has_a_ratio_only_for_equal_guarantees_and_reports_errors() -> None:
+    ours = [Sample(ops_s, p99_ms=1, client_us=1, errors=0) for ops_s in (10, 20, 40)]
+    theirs = [Sample(ops_s=80, p99_ms=1, client_us=1, errors=2)] * 3
+    ordinary, linearizable = map(peers.parse_row, ["get:64", "get+linearizable:64"])
+    rows = [peers.summarize(each, peers.FSYNC, ours, {peers.ETCD: theirs}) for each in (ordinary, linearizable)]
+    rows.append(peers.summarize(linearizable, peers.ETCD, theirs, {}))
+
+    text = "\n".join(render(peers.Comparison(rows, {}, rounds=3, seconds=2.0)))
+
+    assert "| Gets, 64 in flight | 20 (10 to 40) | 80 (80 to 80), 6 failed | 0.25 (0.12 to 0.5) |" in text
+    assert "| Gets, 64 in flight | 20 (10 to 40) | - | - |" in text
+
+
+def test_only_etcd_3_5_or_later_is_accepted(tmp_path: Path) -> None:
+    for version in ("3.4.23", "3.5.0", "3.10.1", "other"):
+        (tmp_path / version).write_text(f"#!/bin/sh\necho etcd Version: {version}")
+        (tmp_path / version).chmod(0o755)
+
+    for version in ("3.5.0", "3.10.1"):
+        etcd.require_supported_etcd(str(tmp_path / version))
+    for version in ("3.4.23", "other", "missing"):
+        with pytest.raises(WrongUsage, match=r"install etcd 3\.5 or later"):
+            etcd.require_supported_etcd(str(tmp_path / version))
 
 
 def test_the_printed_rates_are_the_medians_of_all_rounds() -> None:

@@ -1,4 +1,4 @@
-"""A three-member etcd cluster. Puts wait for fsync on two members, gets are linearizable, and both go to the leader."""
+"""A three-member etcd cluster. Puts wait for fsync on two members, and all requests go to the leader."""
 
 import asyncio
 import json
@@ -7,9 +7,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from itertools import cycle
+from shutil import which
 from urllib.request import ProxyHandler, build_opener
 
-from benchmarks.systems.grpc import Calls, head_of, message_of
+from benchmarks.systems.grpc import Calls, field_of, framed, head_of, message_of
 from benchmarks.systems.http import Http, request_of
 from benchmarks.systems.system import (
     NAMES,
@@ -22,15 +23,20 @@ from benchmarks.systems.system import (
     free_node_ports,
     run_calls,
     running,
+    version_of,
 )
+from zdynamo.console import WrongUsage
 from zdynamo.devtools.local_cluster import HOST
 
 PUTS = [message_of(name.encode(), VALUE) for name in NAMES]
 GETS = [message_of(name.encode()) for name in NAMES]
+SERIALIZABLE = bytes([7 << 3, True])  # Field 7 of a RangeRequest.
+SERIALIZABLE_GETS = [framed(field_of(1, name.encode()) + SERIALIZABLE) for name in NAMES]
 # The call header and the minimum size of a successful response, by request length.
 METHODS = {
     len(PUTS[0]): (head_of(HOST, "/etcdserverpb.KV/Put", len(PUTS[0])), 1),
     len(GETS[0]): (head_of(HOST, "/etcdserverpb.KV/Range", len(GETS[0])), len(VALUE)),
+    len(SERIALIZABLE_GETS[0]): (head_of(HOST, "/etcdserverpb.KV/Range", len(SERIALIZABLE_GETS[0])), len(VALUE)),
 }
 
 
@@ -67,6 +73,7 @@ class EtcdSystem:
         self._follower, _, self._leader = followers_and_leader(members)
         self._grpc = Generator(partial(Etcd, self._leader), PUTS, GETS)
         self._grpc.fill()
+        self._serializable = Generator(partial(Etcd, self._leader), PUTS, SERIALIZABLE_GETS)
         puts = [request_of("POST", "/v3/kv/put", _json_of(key=name.encode(), value=VALUE)) for name in NAMES]
         gets = [request_of("POST", "/v3/kv/range", _json_of(key=name.encode())) for name in NAMES]
         self._http = Generator(partial(Http, self._leader), puts, gets)
@@ -75,6 +82,8 @@ class EtcdSystem:
     def connect(self, workload: Workload) -> AbstractContextManager[Load]:
         if workload.driver in ("async", "blocking"):
             return self._connect_aetcd(workload)
+        if workload.feature == "serializable":
+            return self._serializable.connect(workload)
         return (self._http if workload.driver == "http" else self._grpc).connect(workload)
 
     def read_back(self, name: str) -> bytes:
@@ -86,9 +95,10 @@ class EtcdSystem:
 
         client = aetcd.Client(HOST, self._leader, options={"grpc.enable_http_proxy": 0})
         keys, ops = cycle(name.encode() for name in NAMES), workload.ops
+        get = partial(client.get, serializable=workload.feature == "serializable")
         run = partial(
             run_calls,
-            lambda: client.put(next(keys), VALUE) if next(ops) == "put" else client.get(next(keys)),
+            lambda: client.put(next(keys), VALUE) if next(ops) == "put" else get(next(keys)),
             aetcd.ClientError,
             workload.in_flight,
         )
@@ -97,6 +107,16 @@ class EtcdSystem:
             yield lambda seconds: self._runner.run(run(seconds))
         finally:
             self._runner.run(client.close())
+
+
+def require_supported_etcd(program: str) -> None:
+    """Refuse an etcd before 3.5, whose slower reads would favour zdynamo. Raises: WrongUsage."""
+    remedy = "install etcd 3.5 or later, or pass --etcd PATH"
+    if not which(program):
+        raise WrongUsage(f"{program} was not found: {remedy}")
+    version = version_of(program)
+    if version == "unknown" or tuple(map(int, version.split("."))) < (3, 5):
+        raise WrongUsage(f"the version of {program} is {version}: {remedy}")
 
 
 def read_back(port: int, name: str) -> bytes:

@@ -4,7 +4,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from itertools import cycle
 from threading import Event
@@ -12,23 +12,44 @@ from typing import Any
 
 from harness.background import background_thread
 from harness.cluster import READY_SECONDS, KillableCluster, run_folder, run_zdynamo, wait_until
+from msgspec.structs import replace
 
-from benchmarks.consensus import ours as linearizable
-from benchmarks.consensus.load import Lane, Operation, run_lanes
 from benchmarks.systems import http, redis
-from benchmarks.systems.system import NAMES, VALUE, VALUE_BYTES, Generator, Load, SystemFailed, Workload, run_calls
+from benchmarks.systems.system import (
+    NAMES,
+    VALUE,
+    VALUE_BYTES,
+    Generator,
+    Load,
+    SystemFailed,
+    Workload,
+    run_blocking,
+    run_calls,
+)
 from zdynamo.client import AsyncClient, Client
 from zdynamo.devtools.load import BUCKET, LoadGenerator
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import RequestError
+from zdynamo.protocol.client import Put
 from zdynamo.redis.database.buckets import has_buckets
 
+LINEARIZABLE_BUCKET = "linearizable"
 TOKEN_VARIABLE = "ZDYNAMO_TOKEN"
 TTL_SECONDS = 3600  # No key expires during a run.
 FILL_KEYS = 200  # Per call.
 FILL_MS = 60_000
 WATCHED_KEY = "watched"
 WATCH_POLL_MS = 100
+
+
+class LinearizableGenerator(LoadGenerator):
+    """Adds the time of issue to each put, which a linearizable bucket requires. Earlier releases need this too."""
+
+    def _exchange(self) -> float:
+        issued_ms = int(time.time() * 1000)
+        for batch in self._outbox.values():
+            batch[:] = [replace(each, issued_ms=issued_ms) if type(each) is Put else each for each in batch]
+        return super()._exchange()
 
 
 class Zdynamo:
@@ -42,23 +63,16 @@ class Zdynamo:
         self._generators: dict[Workload, Generator] = {}
         buckets = dict.fromkeys([BUCKET, *map(self._bucket_of, workloads)])
         with Client(self._address, deadline_ms=FILL_MS) as client:
-            if linearizable.BUCKET in buckets:
-                client.create_bucket(linearizable.BUCKET, consistency="linearizable")
+            if LINEARIZABLE_BUCKET in buckets:
+                client.create_bucket(LINEARIZABLE_BUCKET, consistency="linearizable")
             self._contexts = {bucket: fill(client, bucket) for bucket in buckets}
         self._names = {bucket: cycle(NAMES) for bucket in buckets}  # Each run continues with the next key.
-        self._store = linearizable.ZdynamoStore(cluster)
-        keys = [name.encode() for name in NAMES]
-        self._keys_by_proposer = {
-            port: cycle([key for key in keys if self._store.proposer_of(key) == port])
-            for port in self._store.proposers()
-        }
 
     @contextmanager
     def connect(self, workload: Workload) -> Iterator[Load]:
         drivers: dict[str, Callable[[Workload], AbstractContextManager[Load]]] = {
             "async": self._connect_async,
             "blocking": self._connect_blocking,
-            "linearizable": self._connect_linearizable,
             "redis": self._connect_gateway,
             "http": self._connect_gateway,
         }
@@ -89,7 +103,9 @@ class Zdynamo:
             return load.latencies, sum(measured.errors.values())
 
         topology = self._cluster.topology()
-        with LoadGenerator(topology, keys=len(NAMES), value_bytes=VALUE_BYTES, clients=workload.clients) as load:
+        bucket = self._bucket_of(workload)
+        kind = LinearizableGenerator if bucket == LINEARIZABLE_BUCKET else LoadGenerator
+        with kind(topology, keys=len(NAMES), value_bytes=VALUE_BYTES, clients=workload.clients, bucket=bucket) as load:
             yield run
 
     @contextmanager
@@ -119,19 +135,7 @@ class Zdynamo:
 
         with Client(self._address) as client:
             call = put_with_context if workload.feature == "context" else calls_of(client, workload, names, bucket)
-            yield partial(_run_blocking, call)
-
-    @contextmanager
-    def _connect_linearizable(self, workload: Workload) -> Iterator[Load]:
-        """Send each request to its key's proposer. The proposers share the requests in flight."""
-        operation: Operation = "put" if workload.op == "put" else "get"
-        ports = self._store.proposers()[: workload.in_flight]
-        with ExitStack() as stack:
-            lanes = []
-            for at, port in enumerate(ports):
-                connection = stack.enter_context(closing(self._store.connect(port, operation)))
-                lanes.append(Lane(connection, self._keys_by_proposer[port], (workload.in_flight + at) // len(ports)))
-            yield partial(run_lanes, lanes)
+            yield partial(run_blocking, call, RequestError)
 
     def _connect_gateway(self, workload: Workload) -> AbstractContextManager[Load]:
         if workload not in self._generators:
@@ -143,7 +147,7 @@ class Zdynamo:
         if workload.driver == "redis":
             options = (b"EX", b"%d" % TTL_SECONDS) if workload.feature == "ttl" else ()
             return Generator(partial(redis.Gateway, node.redis_port, token), *redis.commands(*options))
-        paths = [f"/v1/buckets/{BUCKET}/keys/{name}" for name in NAMES]
+        paths = [f"/v1/buckets/{self._bucket_of(workload)}/keys/{name}" for name in NAMES]
         puts = [http.request_of("PUT", path, VALUE, token) for path in paths]
         gets = [http.request_of("GET", path, token=token) for path in paths]
         return Generator(partial(http.Http, node.port + 3), puts, gets)
@@ -165,7 +169,7 @@ class Zdynamo:
 
 def bucket_of(workload: Workload) -> str:
     """Return the workload's bucket. Other puts would invalidate contexts and remove TTLs, so those have their own."""
-    own = {"linearizable": linearizable.BUCKET, "redis": "redis0", "context": "contexts", "ttl": "expiring"}
+    own = {"linearizable": LINEARIZABLE_BUCKET, "redis": "redis0", "context": "contexts", "ttl": "expiring"}
     return own.get(workload.driver) or own.get(workload.feature, BUCKET)
 
 
@@ -179,18 +183,6 @@ def calls_of(client: Client | AsyncClient, workload: Workload, names: Iterator[s
         return client.get(next(names), bucket=bucket)
 
     return call
-
-
-def _run_blocking(call: Callable[[], object], seconds: float) -> tuple[list[float], int]:
-    latencies, errors = [], 0
-    end = time.perf_counter() + seconds
-    while (started := time.perf_counter()) < end:
-        try:
-            call()
-            latencies.append(time.perf_counter() - started)
-        except RequestError:
-            errors += 1
-    return latencies, errors
 
 
 def fill(client: Client, bucket: str, names: Sequence[str] = NAMES, ttl_ms: int | None = None) -> dict[str, bytes]:

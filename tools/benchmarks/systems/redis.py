@@ -1,17 +1,34 @@
-"""An in-memory Redis or Valkey primary with two replicas. A put completes when one replica acknowledges it.
+"""A Redis or Valkey primary with two replicas. A put completes when one replica acknowledges it.
 
 Each batch of puts is followed by one `WAIT`, which confirms the whole batch. Gets go to the primary.
+With `appendfsync always`, a server fsyncs before it writes to its sockets, and so before it acknowledges. `WAITAOF`
+would guarantee that, but needs Redis 7.2.
 """
 
+import asyncio
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
+from itertools import cycle
+from typing import Any
 
-from benchmarks.systems.system import NAMES, VALUE, Connection, Generator, Load, Workload, free_node_ports, running
+from benchmarks.systems.system import (
+    NAMES,
+    VALUE,
+    Connection,
+    Generator,
+    Load,
+    Workload,
+    free_node_ports,
+    run_blocking,
+    run_calls,
+    running,
+)
 from zdynamo.devtools.local_cluster import HOST
 
-WAIT = b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$4\r\n5000\r\n"  # for one replica, up to 5 s
+WAIT_MS = 4000  # Less than the socket timeout of redis-py.
+WAIT = b"WAIT 1 %d\r\n" % WAIT_MS
 REPLICATED = (b":1\r\n", b":2\r\n")  # Successful replies to WAIT.
 VALUE_FOLLOWS = b"$%d\r\n" % len(VALUE)
 
@@ -92,7 +109,7 @@ def _query(port: int, line: str) -> bytes:
 
 
 class RedisSystem:
-    """Implements `System`. Rows for Python clients use the minimal client too."""
+    """Implements `System`. Python clients are compared with redis-py, which a baseline cannot import."""
 
     def __init__(self, port: int, pids: list[int]) -> None:
         """Write every key once. Raises: SystemFailed."""
@@ -102,18 +119,72 @@ class RedisSystem:
         self._generator.fill()
 
     def connect(self, workload: Workload) -> AbstractContextManager[Load]:
-        return self._generator.connect(workload)
+        drivers = {"async": self._connect_async, "blocking": self._connect_blocking}
+        return drivers.get(workload.driver, self._generator.connect)(workload)
 
     def read_back(self, name: str) -> bytes:
         return _query(self._port, f"GET {name}").splitlines()[1]
 
+    @contextmanager
+    def _connect_async(self, workload: Workload) -> Iterator[Load]:
+        import redis.asyncio
+
+        client = redis.asyncio.Redis(host=HOST, port=self._port, max_connections=workload.in_flight)
+        send = _calls_of(client, workload)
+
+        async def call() -> None:
+            check_result(await send())
+
+        with asyncio.Runner() as runner:
+            try:
+                yield lambda seconds: runner.run(run_calls(call, redis.RedisError, workload.in_flight, seconds))
+            finally:
+                runner.run(client.aclose())
+
+    @contextmanager
+    def _connect_blocking(self, workload: Workload) -> Iterator[Load]:
+        import redis
+
+        with redis.Redis(host=HOST, port=self._port) as client:
+            send = _calls_of(client, workload)
+            yield partial(run_blocking, lambda: check_result(send()), redis.RedisError)
+
+
+def _calls_of(client: Any, workload: Workload) -> Callable[[], Any]:
+    """Return a function that makes the workload's next call. `SET` and `WAIT` share a connection and a round trip."""
+    names = cycle(NAMES)
+    ops = workload.ops
+
+    def call() -> Any:
+        if next(ops) == "put":
+            return client.pipeline(transaction=False).set(next(names), VALUE).wait(1, WAIT_MS).execute()
+        return client.get(next(names))
+
+    return call
+
+
+def check_result(result: object) -> None:
+    """Accept redis-py's result if a get returned the value, or a put reached a replica. Raises: RedisError."""
+    if result not in (VALUE, [True, 1], [True, 2]):
+        from redis import RedisError
+
+        raise RedisError(f"unexpected result: {result!r}")
+
+
+def _is_replicating(port: int) -> bool:
+    """Return whether a replica has finished its first synchronization, and the rewrite of its log that follows."""
+    info = _query(port, "INFO")
+    states = (b"master_link_status:up", b"aof_rewrite_in_progress:0", b"aof_rewrite_scheduled:0")
+    return all(state in info for state in states)
+
 
 @contextmanager
-def redis(program: str) -> Iterator[RedisSystem]:
-    """Start and fill a primary with two replicas. Raises: ClusterFailed, SystemFailed."""
+def redis(program: str, *, fsync: bool = False) -> Iterator[RedisSystem]:
+    """Start and fill a primary with two replicas, in memory unless `fsync`. Raises: ClusterFailed, SystemFailed."""
     primary, *replicas = free_node_ports()
-    base = [program, "--bind", HOST, "--save", "", "--appendonly", "no", "--repl-diskless-sync-delay", "0", "--port"]
+    log = ["--appendonly", "yes", "--appendfsync", "always"] if fsync else ["--appendonly", "no"]
+    base = [program, "--bind", HOST, "--save", "", *log, "--repl-diskless-sync-delay", "0", "--port"]
     follow = ["--replicaof", HOST, str(primary)]
     lines = [[*base, str(primary)], *([*base, str(port), *follow] for port in replicas)]
-    with running(lines, lambda: _query(primary, "INFO replication").count(b"state=online") == 2) as servers:
+    with running(lines, lambda: all(map(_is_replicating, replicas))) as servers:
         yield RedisSystem(primary, [server.process.pid for server in servers])

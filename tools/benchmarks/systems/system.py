@@ -31,13 +31,13 @@ WARM_UP_SECONDS = 0.1
 TIMEOUT_SECONDS = 10.0
 RECEIVE_BYTES = 2**16
 FEATURES = {  # The drivers, and the features that each can add to its requests.
-    "": ("token", "watch"),
-    "connections": ("token", "watch"),
-    "async": ("context", "ttl", "token", "watch"),
-    "blocking": ("context", "ttl", "token", "watch"),
+    "": ("token", "watch", "linearizable", "serializable"),
+    "connections": ("token", "watch", "linearizable", "serializable"),
+    "async": ("context", "ttl", "token", "watch", "linearizable", "serializable"),
+    "blocking": ("context", "ttl", "token", "watch", "linearizable", "serializable"),
     "linearizable": ("watch",),
     "redis": ("ttl", "token", "watch"),
-    "http": ("token", "watch"),
+    "http": ("token", "watch", "linearizable"),
 }
 OPERATION_TITLES = {"put": "Puts", "get": "Gets", "mixed": "Gets and puts"}
 DRIVER_TITLES = {
@@ -148,6 +148,19 @@ async def run_calls(
         return errors
 
     return latencies, sum(await asyncio.gather(*(run_task() for _ in range(in_flight))))
+
+
+def run_blocking(call: Callable[[], object], failure: type[Exception], seconds: float) -> tuple[list[float], int]:
+    """Repeat `call`. Return the latencies and the number of errors."""
+    latencies, errors = [], 0
+    end = time.perf_counter() + seconds
+    while (started := time.perf_counter()) < end:
+        try:
+            call()
+            latencies.append(time.perf_counter() - started)
+        except failure:
+            errors += 1
+    return latencies, errors
 
 
 class Connection(ABC):
