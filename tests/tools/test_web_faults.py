@@ -4,8 +4,9 @@ from threading import Thread
 from wsgiref.simple_server import make_server
 
 import pytest
-from benchmarks import page
 from benchmarks.failures import web_sessions
+from benchmarks.redis_gateway.servers import find_program
+from benchmarks.sections.web import render
 from fault_tests import web
 from fault_tests.browsing.recipes import SECTIONS, read_recipe
 from fault_tests.browsing.users import Timeline, User
@@ -67,17 +68,34 @@ def test_a_recipe_that_a_release_lacks_is_refused():
         read_recipe("fastapi", "0.7")
 
 
-def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_errors(tmp_path):
-    pages = [Page(visitor="ada", action="view", status=500, fault="kill", latency_ms=ms) for ms in (1, 9, 2)]
-    runs = {web_sessions.OURS: [judge([each]) for each in pages]}
-    versions = dict.fromkeys(["Redis", "Django", "redis-py"], "1")
-    section = page.Section("", 3, 0.0, web=web_sessions.Comparison(runs, versions, 100, 5.0, problems=["a site"]))
+@needs_hosts
+@pytest.mark.release
+@pytest.mark.timeout(300)
+def test_the_redis_client_that_waits_loses_nothing_in_a_planned_restart():
+    options = web.Options(faults=["restart"], seconds=1, rate=20, workers=1)
 
-    text = page.write_page({"web": section}, tmp_path).read_text()
+    [verdict] = web_sessions.run_on_redis(options, find_program("redis-server")).recipes.values()
 
-    assert "| Django on zdynamo | 3 | 3 | 3 | 0 | 0 | 0 |\n" in text
-    assert "| Django on zdynamo | 2 (1 to 9) | 2 (1 to 9) | 2 (1 to 9) | 2 (1 to 9) |" in text
-    assert "These latencies need spare CPU time." in text
-    assert "| Django on zdynamo | 2 (1 to 9), 3 failed |" in text
-    assert "Error in a site." in text
-    assert not section.is_valid
+    assert "restart" in verdict.by_fault and verdict.races > 0
+    assert [problem for problem in verdict.problems if "raced" not in problem] == []
+
+
+def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls():
+    pages = [Page(visitor="ada", action="view", status=500, fault="kill", latency_ms=ms) for ms in (1, 900, 2)]
+    result = web_sessions.Comparison(
+        runs={"zdynamo": [judge([each]) for each in pages], "Redis": []},
+        default_timeout=judge([Page(visitor="ada", action="view", latency_ms=31_200)]),
+        versions=dict.fromkeys(["Redis", "Django", "redis-py"], "1"),
+        faults=["kill"],
+        rate=100,
+        seconds=5.0,
+        rounds=3,
+    )
+
+    text = "\n".join(render(result))
+
+    assert "| zdynamo | 3 | 3 | 0 | 0 | 0 | 0 |\n" in text
+    assert "| zdynamo | 2 (1 to 900) | 2 (1 to 900) |\n" in text
+    assert "31 s." in text
+    assert '"Redis" lacks 3 of the rounds' in text
+    assert "missed its p99.9 target of 300 ms in 1 of the rounds" in text

@@ -18,6 +18,7 @@ ADD = page("add", item="tea")
 LOGOUT = page("logout")
 ANONYMOUS = page("view", user=None)
 REFUSED_REPLAY = page("replay", user=None)
+RACE = page("race", item="sugar")
 VISIT = [ANONYMOUS, LOGIN, ADD, page("logout", cart=["tea"]), REFUSED_REPLAY]
 
 HISTORIES = {
@@ -41,6 +42,7 @@ HISTORIES = {
     "a tab loads before the logout": ([LOGIN, LOGOUT, page("race"), REFUSED_REPLAY], []),
     "a tab loads after the logout": ([LOGIN, page("race", user=None), LOGOUT, REFUSED_REPLAY], []),
     "a tab restores the session": ([LOGIN, LOGOUT, page("race"), page("replay")], ["undone logouts"]),
+    "a tab restores its cart": ([LOGIN, LOGOUT, RACE, page("replay", cart=["sugar"])], ["undone raced logouts"]),
     "a tab is interrupted": ([LOGIN, LOGOUT, failed("race", status=400, is_interrupted=True)], []),
     "a tab fails": ([LOGIN, LOGOUT, failed("race")], ["failed pages"]),
     "an interruption without a logout": ([LOGIN, failed("race", status=400)], ["failed pages"]),

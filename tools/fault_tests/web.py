@@ -67,7 +67,8 @@ from zdynamo.devtools.local_cluster import ClusterFailed
 PAGES_PER_USER_S = 2
 HEALTHY_SECONDS = 2.0  # The users continue for this long after the last recovery.
 REST_SECONDS = 3.5  # Between faults. It exceeds `redis.timeout_ms`, so errors count towards their fault.
-COLUMNS = ("Pages", "Failed pages", "Unwanted logouts", "Undone logouts", "Lost saves", "p50", "p99", "p99.9", "Max")
+COUNTS = ("Pages", "Failed pages", "Unwanted logouts", "Undone logouts", "Lost saves", "Undone raced logouts")
+COLUMNS = (*COUNTS, "p50", "p99", "p99.9", "Max")
 FORCE_FAIL_FAST = """
 from zdynamo.web.outages import Outage
 
@@ -81,6 +82,7 @@ class Options(Struct, kw_only=True):
     manual: Annotated[str | None, "take the recipes from this release", {"choices": list(COMMITS)}] = None
     faults: Annotated[Sequence[Fault], "faults to inject"] = ("restart", "kill", "isolate", "freeze")
     seconds: Annotated[float, "duration of each fault, unless a new worker needs longer for its visit"] = 5.0
+    min_seconds: Annotated[float, "minimum duration of the load", {"type": non_negative(float)}] = 0.0
     rate: Annotated[int, "pages per second, for each recipe"] = 100
     workers: Annotated[int, "number of processes of each web server"] = 2
     key: Annotated[bool, "give the cluster a key, and the sites a token for their buckets"] = False
@@ -126,7 +128,7 @@ class Experiment:
                 users = [user for site in zip(self._recipes, ports, strict=True) for user in self._start_users(*site)]
                 self._inject_all(faults)
                 self._timeline.recovered_s = self._timeline.elapsed_s()
-                self._timeline.end_s = self._timeline.recovered_s + HEALTHY_SECONDS
+                self._timeline.end_s = max(self._timeline.recovered_s + HEALTHY_SECONDS, self._options.min_seconds)
                 for user in users:
                     user.result()
             finally:
@@ -146,7 +148,7 @@ class Experiment:
         for number in range(self._users):
             schedule = itertools.count(start=number / rate, step=self._users / rate)
             user = User(f"user{number}", port, self._timeline, schedule, self._pages[recipe.name])
-            yield self._threads.submit(user.browse, races=recipe.is_native)
+            yield self._threads.submit(user.browse, races=recipe.has_races)
 
     def _inject_all(self, faults: Iterable[tuple[Fault, str]]) -> None:
         with suppress(ClusterFailed):  # The verdict reports a site that serves no login.
@@ -174,7 +176,7 @@ class Experiment:
         name = f"{recipe.name}-fault{fault_number}"
         with self._web_server(recipe, name, workers=1) as port:
             schedule = (self._timeline.elapsed_s() for _ in itertools.count())
-            User(name, port, self._timeline, schedule, self._pages[recipe.name]).visit(races=recipe.is_native)
+            User(name, port, self._timeline, schedule, self._pages[recipe.name]).visit(races=recipe.has_races)
 
     def _judge(self, recipe: Recipe) -> Verdict:
         return judge(

@@ -1,45 +1,49 @@
-"""Compare the pages of Django on zdynamo and on Redis with Sentinel while servers fail. Requires root.
+"""Compare the pages of Django on zdynamo and on Redis with Sentinel while a server fails. Requires root.
 
-Each run is that of `tools/chaos.py web`, and takes two to three minutes. The two systems alternate. Flask, FastAPI
-and Express then run once each on zdynamo. Exits with 1 if a run on zdynamo fails its checks.
+The users and checks are those of `tools/chaos.py web`. Each fault occurs once in a run, and always hits Redis's
+primary. A round has one run of each setup, and takes over three minutes. One more run repeats the kill with Sentinel's
+default timeout. Exits with 1 if a run is incomplete, or if zdynamo fails a check.
 
-    tools/bench.py web-sessions --rounds 1 --faults kill
+    tools/bench.py web-sessions --rounds 1 --faults isolate
     tools/bench.py report --only web                     write the results to the benchmarks page
 """
 
-import signal
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from importlib.metadata import version
-from itertools import product
+from itertools import cycle
 from typing import Annotated
 
-import psutil
 from fault_tests import web
 from fault_tests.browsing.recipes import read_recipe
-from fault_tests.browsing.stores import DOCUMENTED_PORTS, NAMES, Fault
-from fault_tests.browsing.verdict import Figures, Verdict
+from fault_tests.browsing.stores import NAMES, Fault, running_nodes
+from fault_tests.browsing.verdict import Verdict
 from harness.cluster import run_folder
-from harness.hosts import Hosts
+from harness.hosts import Hosts, why_unavailable
 from harness.measurement import Rounds, alternate
 from harness.output import format_figure, show_rows
 from harness.runner import CheckedResult
 from msgspec import Struct
 from msgspec.structs import astuple, replace
 
-from benchmarks.redis_gateway.sentinels import SENTINEL_PORT, has_discovered_all, is_replicating, running_sentinels
-from benchmarks.redis_gateway.servers import RedisServer, find_program, signal_all
-from benchmarks.redis_gateway.writers import why_missing
-from benchmarks.systems.system import Server, version_of
+from benchmarks.redis_gateway.sentinels import DEFAULT_DOWN_AFTER_MS, SENTINEL_PORT, running_sentinels
+from benchmarks.redis_gateway.servers import RedisServer, find_program
+from benchmarks.systems.system import SystemFailed, version_of
 from zdynamo.console import WrongUsage, note
+from zdynamo.devtools.local_cluster import ClusterFailed
 
-OURS = "Django on zdynamo"
-THEIRS = "Django on Redis"
-DOWN_AFTER_MS = 1_000
-LIMIT_LOSSES = ("--min-replicas-to-write", "1", "--min-replicas-max-lag", "1")
-GATEWAY_TIMEOUT = '"socket_timeout": 4'
-REDIS_TIMEOUT = '"socket_timeout": 1'  # Redis has no request deadline that the client should wait for.
-COUNTS = web.COLUMNS.index("p50")  # The columns before the latencies.
+OURS = "zdynamo"
+RETRYING = "Redis, retries, 1 s"
+WAITING = "Redis, `WAIT`, 1 s"
+SHORT_TIMEOUT = "Redis, `WAIT`, 200 ms"
+DEFAULT_TIMEOUT = "Redis, `WAIT`, 30 s"
+DEFAULT_TIMEOUT_RATE = 10  # At the full rate, the backlog of pages would prolong the run.
+GAP_SECONDS = 6.0  # A run has this much time for each recovery, so that all setups serve equally many pages.
+REDIS_SETTINGS = """from benchmarks.web.redis_clients import configure_caches
+
+CACHES = configure_caches({sentinels}, waits={waits})
+SESSION_ENGINE = "django.contrib.sessions.backends.cache"
+"""
 DEFAULTS = web.Options()
 
 
@@ -51,111 +55,106 @@ class Options(Struct):
     redis: RedisServer = "redis-server"
 
 
-class Comparison(CheckedResult):
-    runs: dict[str, list[Verdict]]  # By site.
+class Comparison(CheckedResult, kw_only=True):
+    runs: dict[str, list[Verdict]]  # The completed runs, by setup.
+    default_timeout: Verdict | None
     versions: dict[str, str]
+    faults: list[Fault]
     rate: int
     seconds: float
+    rounds: int
 
-    def tabulate(self) -> list[list[list[str]]]:
-        """Return the tables of counts, latencies and faults. Each has a header and one row per site."""
-        counts = [["Site", "Runs", *web.COLUMNS[:COUNTS]]]
-        latencies = [["Latency", *web.COLUMNS[COUNTS:]]]
-        for site, runs in self.runs.items():
-            cells = _format_runs([run.total for run in runs])
-            counts.append([site, str(len(runs)), *cells[:COUNTS]])
-            latencies.append([site, *cells[COUNTS:]])
-        return [counts, latencies, list(self._tabulate_faults())]
+    def tabulate_counts(self) -> Iterator[list[str]]:
+        """Yield a header, and the sums of each setup that completed a run."""
+        yield ["Sessions on", *web.COUNTS]
+        for setup, runs in self.runs.items():
+            if columns := list(zip(*(astuple(run.total)[: len(web.COUNTS)] for run in runs), strict=True)):
+                yield [setup, *(f"{sum(column):,}" for column in columns)]
 
-    def _tabulate_faults(self) -> Iterator[list[str]]:
-        """Yield a header and one row per site, with the slowest page and any failed pages of each fault."""
-        faults = list(self.runs[OURS][0].by_fault)
-        yield ["Slowest page, by fault", *faults]
-        for site, runs in self.runs.items():
-            cells = ([run.by_fault[fault] for run in runs if fault in run.by_fault] for fault in faults)
-            yield [site, *map(_format_slowest, cells)]
-
-
-def _format_runs(runs: list[Figures]) -> list[str]:
-    """Format the sum of each count, and the median and range of each latency."""
-    columns = [list(column) for column in zip(*map(astuple, runs), strict=True)]
-    return [*(f"{sum(column):,}" for column in columns[:COUNTS]), *map(format_figure, columns[COUNTS:])]
-
-
-def _format_slowest(runs: list[Figures]) -> str:
-    failed = sum(run.failed_pages for run in runs)
-    return format_figure([run.max_ms for run in runs]) + (f", {failed:,} failed" if failed else "")
-
-
-class RedisServers:
-    """Implements `Store`. Each server is Redis with a sentinel."""
-
-    def __init__(self, hosts: Hosts, servers: dict[str, tuple[Server, Server]]) -> None:
-        self._hosts = hosts
-        self._servers = servers
-        self.environment = {"REDIS_PASSWORD": ""}
-
-    def processes(self, name: str) -> list[psutil.Process]:
-        return [psutil.Process(server.process.pid) for server in self._servers[name]]
-
-    def stop(self, name: str) -> None:
-        signal_all(self.processes(name), signal.SIGTERM)
-
-    def start(self, name: str) -> None:
-        for server in self._servers[name]:
-            server.process.wait()
-            server.restart()
-
-    def is_healthy(self) -> bool:
-        return is_replicating(self._hosts) and has_discovered_all(self._hosts)
+    def tabulate_latencies(self) -> Iterator[list[str]]:
+        """Yield a header, and each setup's median page and its slowest page during each fault."""
+        yield ["Latency, ms", "Median", *(f"Slowest: {fault}" for fault in self.faults)]
+        for setup, runs in self.runs.items():
+            medians = [run.total.p50_ms for run in runs]
+            slowest = ([run.by_fault[fault].max_ms for run in runs if fault in run.by_fault] for fault in self.faults)
+            yield [setup, *map(format_figure, [medians, *slowest])]
 
 
 def run(options: Options) -> Comparison:
     program = find_program(options.redis)
-    if reason := why_missing():
+    if reason := why_unavailable():
         raise WrongUsage(reason)
-    common = web.Options(faults=options.faults, seconds=options.seconds, rate=options.rate)
-    compared = {
-        OURS: partial(web.run, replace(common, recipes=["django"])),
-        THEIRS: partial(run_on_redis, common, program),
+    # A sentinel that was frozen starts no failover for 30 s (TILT mode), so no fault may follow the freeze.
+    faults = sorted(dict.fromkeys(options.faults), key=lambda fault: fault == "freeze")
+    min_seconds = len(faults) * (options.seconds + GAP_SECONDS)
+    common = web.Options(faults=faults, seconds=options.seconds, rate=options.rate, min_seconds=min_seconds)
+    setups = {
+        OURS: partial(_run_on_zdynamo, common),
+        RETRYING: partial(run_on_redis, common, program, waits=False),
+        WAITING: partial(run_on_redis, common, program),
+        SHORT_TIMEOUT: partial(run_on_redis, common, program, down_after_ms=200),
     }
-    others = {
-        "Flask on zdynamo": partial(web.run, replace(common, recipes=["flask"])),
-        "FastAPI on zdynamo, with a key": partial(web.run, replace(common, recipes=["fastapi"], key=True)),
-        "Express on the Redis gateway": partial(web.run, replace(common, recipes=["express"])),
-    }
-    runs = alternate(options.rounds, {site: partial(_measure, site, each) for site, each in compared.items()})
-    runs |= {site: [_measure(site, each)] for site, each in others.items()}
-    problems = [
-        f"{site}: {problem}" for site in runs if site != THEIRS for each in runs[site] for problem in each.problems
-    ]
-    versions = {"Redis": version_of(program), "Django": version("django"), "redis-py": version("redis")}
-    return Comparison(runs, versions, options.rate, options.seconds, problems=problems)
+    problems: list[str] = []
+    attempts = alternate(options.rounds, {name: partial(_measure, name, setups[name], problems) for name in setups})
+    runs = {name: list(filter(None, verdicts)) for name, verdicts in attempts.items()}
+    problems += [f"{OURS}: {problem}" for verdict in runs[OURS] for problem in verdict.problems]
+    default_timeout = None
+    if "kill" in faults:
+        default_timeout = _measure(DEFAULT_TIMEOUT, partial(_run_with_default_timeout, program), problems)
+    return Comparison(
+        runs=runs,
+        default_timeout=default_timeout,
+        versions={"Redis": version_of(program), "Django": version("django"), "redis-py": version("redis")},
+        faults=faults,
+        rate=options.rate,
+        seconds=options.seconds,
+        rounds=options.rounds,
+        problems=problems,
+    )
 
 
-def _measure(site: str, run_site: Callable[[], web.Result]) -> Verdict:
-    note(f"measuring {site}")
-    [verdict] = run_site().recipes.values()
-    figures = zip(web.COLUMNS, _format_runs([verdict.total]), strict=True)
-    note(f"{site}: {', '.join(f'{name.lower()} {figure}' for name, figure in figures)}")
+def _measure(name: str, run_setup: Callable[[], web.Result], problems: list[str]) -> Verdict | None:
+    """Return the verdict of one run. If a server fails to start or recover, add a problem and return None."""
+    note(f"measuring {name}")
+    try:
+        [verdict] = run_setup().recipes.values()
+    except (ClusterFailed, SystemFailed) as error:
+        problems.append(f"{name}: {error}")
+        return None
     return verdict
 
 
-def run_on_redis(options: web.Options, program: str) -> web.Result:
-    """Run the Django settings of the Redis guide on Redis, with a shorter timeout."""
-    recipe = read_recipe("django-redis")
-    assert GATEWAY_TIMEOUT in recipe.code
-    recipe = replace(recipe, code=recipe.code.replace(GATEWAY_TIMEOUT, REDIS_TIMEOUT))
+def _run_on_zdynamo(options: web.Options) -> web.Result:
+    recipes = [read_recipe("django")]
+    with (
+        Hosts(NAMES) as hosts,
+        run_folder("web") as folder,
+        running_nodes(hosts, folder, recipes, has_key=False) as nodes,
+    ):
+        return web.Experiment(options, recipes, nodes, hosts, folder).run(zip(options.faults, cycle(NAMES)))
+
+
+def run_on_redis(options: web.Options, program: str, *, waits: bool = True, down_after_ms: int = 1_000) -> web.Result:
+    """Inject each fault into the current primary. Raises: ClusterFailed, SystemFailed."""
     with (
         Hosts(NAMES) as hosts,
         run_folder("web", options.keep) as folder,
-        running_sentinels(hosts, program, DOWN_AFTER_MS, LIMIT_LOSSES) as servers,
+        running_sentinels(hosts, program, down_after_ms) as redis,
     ):
-        hosts.forward({port: (hosts.ip(name), SENTINEL_PORT) for name, port in DOCUMENTED_PORTS.items()})
-        experiment = web.Experiment(options, [recipe], RedisServers(hosts, servers), hosts, folder)
-        return experiment.run(product(options.faults, NAMES))
+        code = REDIS_SETTINGS.format(sentinels=[(hosts.ip(name), SENTINEL_PORT) for name in NAMES], waits=waits)
+        recipe = replace(read_recipe("django-redis"), code=code, has_races=True)
+        experiment = web.Experiment(options, [recipe], redis, hosts, folder)
+        return experiment.run((fault, redis.find_primary()) for fault in options.faults)
+
+
+def _run_with_default_timeout(program: str) -> web.Result:
+    seconds = DEFAULT_DOWN_AFTER_MS / 1000 + DEFAULTS.seconds
+    options = web.Options(faults=["kill"], seconds=seconds, rate=DEFAULT_TIMEOUT_RATE)
+    return run_on_redis(options, program, down_after_ms=DEFAULT_DOWN_AFTER_MS)
 
 
 def show(comparison: Comparison) -> None:
-    for header, *rows in comparison.tabulate():
+    for header, *rows in (comparison.tabulate_counts(), comparison.tabulate_latencies()):
         show_rows([cell.upper() for cell in header], rows)
+    if comparison.default_timeout:
+        print(f"{DEFAULT_TIMEOUT}: the slowest page took {format_figure(comparison.default_timeout.total.max_ms)} ms.")

@@ -30,6 +30,7 @@ class Recipe(Struct, frozen=True, kw_only=True):
     name: Name
     framework: str
     is_native: bool  # Whether it uses the Python client, instead of the Redis gateway.
+    has_races: bool  # Whether half of its logouts race a save.
     code: str
     commands: list[tuple[str, ...]]  # Arguments of `zdynamo`.
 
@@ -44,7 +45,10 @@ def read_recipe(name: Name, release: str | None = None) -> Recipe:
         raise WrongUsage(f"{guide} has no code under the heading {framework}: choose other --recipes")
     lines = re.findall(r"^zdynamo (bucket create .*)", section, re.MULTILINE)
     commands = [tuple(shlex.split(line, comments=True)) for line in lines]
-    return Recipe(name=name, framework=framework, is_native=guide == NATIVE_GUIDE, code=code, commands=commands)
+    is_native = guide == NATIVE_GUIDE
+    return Recipe(
+        name=name, framework=framework, is_native=is_native, has_races=is_native, code=code, commands=commands
+    )
 
 
 def read_redis_py_recipe() -> str:

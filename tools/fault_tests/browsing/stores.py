@@ -45,6 +45,9 @@ class Store(Protocol):
     def start(self, name: str) -> None:
         """Start a server whose processes have exited, with its data."""
 
+    def rejoin(self, name: str) -> None:
+        """Perform the operator's steps for a server whose fault has ended."""
+
     def is_healthy(self) -> bool:
         """Return True if every server has joined the others, so that another one may fail."""
 
@@ -79,6 +82,9 @@ class Nodes:
             self._cluster.restart(child)
         else:  # No node can be its seed.
             child.start([f"--data={child.data}", "--http=off", *self._flags])
+
+    def rejoin(self, name: str) -> None:
+        """Do nothing, because a node rejoins automatically."""
 
     def is_healthy(self) -> bool:
         if not all(self._query(name, "PING") and self._query(name, "EXISTS key") == 0 for name in NAMES):
@@ -170,6 +176,8 @@ def injected(fault: Fault, victims: Sequence[str], store: Store, hosts: Hosts) -
         wait_until(lambda: all(map(_has_exited, processes)))
         for victim in victims:
             store.start(victim)
+    for victim in victims:
+        store.rejoin(victim)
 
 
 def _has_exited(process: psutil.Process) -> bool:

@@ -10,7 +10,7 @@ from msgspec import Struct
 
 # `race` adds an item in a second tab during the logout. `replay` sends a cookie again after its logout.
 Action = Literal["arrive", "login", "add", "view", "race", "logout", "replay"]
-Harm = Literal["failed pages", "unwanted logouts", "undone logouts", "lost saves"]
+Harm = Literal["failed pages", "unwanted logouts", "undone logouts", "lost saves", "undone raced logouts"]
 
 HEALTHY = "none"  # The fault of the pages before the first fault, and after the last recovery.
 
@@ -40,6 +40,7 @@ class Figures(Struct, kw_only=True):
     unwanted_logouts: int
     undone_logouts: int
     lost_saves: int
+    undone_raced_logouts: int  # The session returned with the item that a second tab saved during the logout.
     p50_ms: float
     p99_ms: float
     p999_ms: float
@@ -83,12 +84,13 @@ def find_harms(visit: Sequence[Page]) -> Iterator[tuple[Harm, Page]]:
     """Yield each harm once, with the page that revealed it. A failed page may or may not have had its effect."""
     expected: Literal["in", "out", "either"] = "either"
     saved: set[str] = set()
+    raced = {page.item for page in visit if page.action == "race"}
     for page in visit:
         if not page.is_ok and not page.is_interrupted:
             yield "failed pages", page
         if page.is_ok and page.action != "race":  # The second tab may load the session before or after the logout.
             if expected == "out" and (page.user is not None or page.cart):
-                yield "undone logouts", page
+                yield ("undone raced logouts" if raced.intersection(page.cart) else "undone logouts"), page
                 expected = "either"
             elif expected == "in" and page.user != page.visitor:
                 yield "unwanted logouts", page
@@ -113,6 +115,7 @@ def _summarize(pages: Sequence[Page], harms: Counter[Harm]) -> Figures:
         unwanted_logouts=harms["unwanted logouts"],
         undone_logouts=harms["undone logouts"],
         lost_saves=harms["lost saves"],
+        undone_raced_logouts=harms["undone raced logouts"],
         p50_ms=percentile(latencies, 0.5),
         p99_ms=percentile(latencies, 0.99),
         p999_ms=percentile(latencies, 0.999),

@@ -1,0 +1,52 @@
+"""The section about Django's pages while a server fails."""
+
+from collections.abc import Iterator
+
+from harness.output import format_figure, format_table
+
+from benchmarks.failures.web_sessions import DEFAULT_TIMEOUT_RATE, DEFAULTS, OURS, Comparison
+from benchmarks.redis_gateway.sentinels import FAILOVER_TIMEOUT_MS
+
+WORKLOAD = """In `tools/bench.py web-sessions`, [users](../design/verification.md#web-applications) of Django {Django}
+log in, fill a cart and log out, at {rate} pages per second. Each fault hits one of three servers for {seconds:g} s: on
+Redis, always the primary. Counts are sums over {rounds}. Redis's rows name the client and Sentinel's
+`down-after-milliseconds`."""
+RACES = """Half of the logouts race a save. **Django undoes raced logouts even on a healthy Redis:** its `cache` session
+engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
+DEFAULT_TIMEOUT = """With Sentinel's default of 30 s, one longer kill at {rate} pages per second delayed pages by up to
+{seconds} s."""
+OUR_SETTINGS = """Latencies count from the scheduled time, and need spare CPU time. zdynamo has its default timeouts and
+linearizable buckets, which fsync on two nodes."""
+REDIS_SETTINGS = """Each server of Redis {Redis} has a sentinel, `appendfsync always`, `min-replicas-to-write 1`,
+`min-replicas-max-lag 1` and `failover-timeout {failover_ms}`. `CLIENT PAUSE` and `SENTINEL FAILOVER` precede a restart,
+and a returning primary is demoted immediately. Both clients use redis-py {redis-py} with timeouts of 200 ms, and retry
+errors, including `NOREPLICAS`. The first waits for no replica, and trusts one sentinel, even an isolated one. The
+second has custom code that sends `WAIT 1` after each write, and follows all sentinels. Neither guarantees linearizable
+reads."""
+
+
+def render(result: Comparison) -> Iterator[str]:
+    rounds = "one round" if result.rounds == 1 else f"{result.rounds} rounds"
+    yield "### Web applications"
+    yield WORKLOAD.format(rate=result.rate, seconds=result.seconds, rounds=rounds, **result.versions)
+    header, *rows = result.tabulate_counts()
+    yield format_table(header, rows)
+    yield RACES
+    header, *rows = result.tabulate_latencies()
+    yield format_table(header, rows)
+    if result.default_timeout:
+        seconds = format_figure(result.default_timeout.total.max_ms / 1000)
+        yield DEFAULT_TIMEOUT.format(rate=DEFAULT_TIMEOUT_RATE, seconds=seconds)
+    else:
+        yield "Sentinel's default of 30 s was not measured."
+    yield from _describe_shortfalls(result)
+    yield OUR_SETTINGS
+    yield REDIS_SETTINGS.format(failover_ms=FAILOVER_TIMEOUT_MS, **result.versions)
+
+
+def _describe_shortfalls(result: Comparison) -> Iterator[str]:
+    for setup, runs in result.runs.items():
+        if missing := result.rounds - len(runs):
+            yield f'"{setup}" lacks {missing} of the rounds, because a server failed to start or recover.'
+    if slow := sum(run.total.p999_ms >= DEFAULTS.p999_ms for run in result.runs[OURS]):
+        yield f"zdynamo missed its p99.9 target of {DEFAULTS.p999_ms:g} ms in {slow} of the rounds."
