@@ -3,7 +3,7 @@
 
 Run a benchmark. Use an otherwise idle machine.
 
-  report        generate the benchmarks page of the documentation (make bench)
+  report        measure the results on the benchmarks page, which takes about an hour (make bench)
   throughput    puts and gets compared with bare pyzmq (zdynamo bench --ceiling)
   ceiling       bare pyzmq alone
   batch         get_many and put_many compared with single-key calls
@@ -14,22 +14,19 @@ Run a benchmark. Use an otherwise idle machine.
   calls         function calls per request
   bookkeeping   CPU cost of versioning
   memory        memory and disk use per key
-  volume        a million keys or more, compared with etcd
+  volume        a million keys or more
   reclaim       time to free the disk space of deleted values
   expiry        backlog of expired keys at the full write rate
-  scrub         latency of requests during a scrub
   sessions      CPU time, fsyncs and latency while keys expire as fast as they are written
-  service-level tail latency at 500 requests per second during background work and failures, compared with etcd
-  overload      goodput, retries and recovery of slow nodes at 50% to 200% of their capacity, compared with etcd
+  service-level tail latency at 500 requests per second during background work and failures
+  overload      goodput, retries and recovery of slow nodes at 50% to 200% of their capacity
   balance       load balance of placement strategies
   scale         membership cost by cluster size
   capacity      cost of a request, and implied capacity, by cluster size
   double        failed requests and lost writes while a cluster doubles
   availability  failed requests and tail latency while a node has failed, compared with etcd
-  web-sessions  failed pages, logouts and latency of web frameworks while nodes fail, compared with Redis
-  web-outages   latency and recovery of web frameworks while their store is unavailable, compared with Redis
+  web-sessions  failed pages, logouts and latency of Django while nodes fail, compared with Redis
   sites         latency from each of three sites compared with etcd, and the time to refill a distant node
-  linearizable  linearizable buckets compared with etcd
   locks         records and memory left behind by locks
   watch         watch latency compared with etcd, and the cost of idle and stopped watches
   ranges        the latest 20 keys of a group, compared with etcd
@@ -39,10 +36,9 @@ Run a benchmark. Use an otherwise idle machine.
   drain         effect of hinted handoff on clients
   join-in-wave  progress of a join during a wave of expiries, under steady load
 
-The Redis gateway compared with Redis:
+The Redis gateway:
 
   sentinel-clients  time until redis-py, ioredis and node-redis resume when their server fails
-  redis-benchmark   GET and SET throughput
   idle-connections  memory use of idle connections
   redis-import      rate, memory use and accuracy of zdynamo import
 """
@@ -53,12 +49,12 @@ from harness.runner import dispatch
 
 MODULES = [
     "report", "throughput", "ceiling", "batch", "http", "large_values", "dashboard", "work.counts", "work.calls",
-    "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.scrub", "volume.sessions",
+    "bookkeeping", "memory", "volume.volume", "reclaim", "volume.expiry", "volume.sessions",
     "open_loop.service_level", "open_loop.overload", "balance", "scale", "cluster_size.capacity",
-    "cluster_size.double", "failures.availability", "failures.web_sessions", "failures.web_outages", "wide_area.sites",
-    "consensus.linearizable", "consensus.locks", "watches.watch", "ranges.ranges", "web.page_cost", "rebalance.grow",
+    "cluster_size.double", "failures.availability", "failures.web_sessions", "wide_area.sites",
+    "volume.locks", "watches.watch", "ranges.ranges", "web.page_cost", "rebalance.grow",
     "rebalance.refill", "rebalance.drain", "rebalance.join_in_wave", "redis_gateway.sentinel_clients",
-    "redis_gateway.redis_benchmark", "redis_gateway.idle_connections", "redis_gateway.redis_import",
+    "redis_gateway.idle_connections", "redis_gateway.redis_import",
 ]  # fmt: skip
 
 if __name__ == "__main__":

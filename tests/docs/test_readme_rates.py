@@ -1,48 +1,78 @@
-"""The README repeats three rates, the latencies during a pause and the results of Django from the benchmarks."""
+"""Every cell of the README's two tables of figures follows from the saved results of the benchmarks."""
 
-import re
 from pathlib import Path
+from statistics import median
 
-ROOT = Path(__file__).parents[2]
-PYTHON_CLIENTS = ("`Client`", "`AsyncClient`")
+import msgspec
+import peers
+from benchmarks import page, report
+from benchmarks.failures import web_sessions
+from harness.output import format_figure
 
-
-def first_table(text: str) -> list[list[str]]:
-    """Return the cells of the first table in Markdown text, without its header and with links reduced to their text."""
-    table = next(block for block in text.split("\n\n") if block.startswith("|"))
-    rows = re.sub(r"\[(.+?)\]\(.+?\)", r"\1", table).splitlines()[2:]
-    return [row.strip("| ").split(" | ") for row in rows]
-
-
-def test_the_rates_in_the_readme_equal_those_in_the_summary_of_the_benchmarks() -> None:
-    performance = (ROOT / "README.md").read_text().split("\n## Performance\n")[1]
-    summary = first_table((ROOT / "docs" / "reference" / "benchmarks.md").read_text())
-
-    *quoted, _latencies = first_table(performance)
-    measured = [[label, zdynamo, etcd] for label, client, zdynamo, etcd in summary if client in PYTHON_CLIENTS]
-
-    assert len(quoted) == 3
-    assert [row for row in quoted if row not in measured] == []
-
-
-def test_the_latencies_in_the_readme_equal_those_of_the_benchmark_of_node_failures() -> None:
-    performance = (ROOT / "README.md").read_text().split("\n## Performance\n")[1]
-    failures = (ROOT / "docs" / "reference" / "benchmarks.md").read_text().split("\n### Node failures\n")[1]
-
-    paused = [p99_9 for _system, fault, *_, p99_9, _late_p99 in first_table(failures) if fault == "Paused"]
-    zdynamo, leader, follower = (cell.split()[0] for cell in paused)
-
-    assert first_table(performance)[-1][1:] == [f"{zdynamo} ms", f"{leader} ms (leader), {follower} ms (follower)"]
+README = Path(__file__).parents[2] / "README.md"
+WEB_SETUPS = {
+    "zdynamo": web_sessions.OURS,
+    "Redis with retries (1 s)": web_sessions.RETRYING,
+    "Redis with `WAIT` (1 s)": web_sessions.WAITING,
+    "Redis with `WAIT` (200 ms)": web_sessions.SHORT_TIMEOUT,
+}
+WORKLOADS = {
+    "Puts/s, sequential": "put-async:1",
+    "Gets/s, sequential": "get-async:1",
+    "Puts/s, 16 connections": "put-connections:16",
+    "Gets/s, 16 connections": "get-connections:16",
+    "Puts/s, 64 in flight": "put:64",
+    "Gets/s, 64 in flight": "get:64",
+}
 
 
-def test_the_web_figures_in_the_readme_equal_those_of_the_benchmark_of_web_applications() -> None:
-    section = (ROOT / "README.md").read_text().split("\n## Keep users logged in\n")[1]
-    web = (ROOT / "docs" / "reference" / "benchmarks.md").read_text().split("\n### Web applications\n")[1]
+def saved_result(name):
+    saved = msgspec.json.decode((page.PUBLISHED.parent / report.SAVED).read_bytes(), type=report.Report)
+    return page.decode_result(name, saved.sections[name])
 
-    latencies = {
-        site: [f"{p50.split()[0]} ms", f"{p99_9.split()[0]} ms"]
-        for site, p50, _p99, p99_9, _max in first_table(web[web.index("| Latency |") :])
-    }
-    measured = [[*counts, *latencies[site]] for site, _runs, *counts in first_table(web) if site.startswith("Django")]
 
-    assert [figures for _store, *figures in first_table(section)] == measured
+def table_under(heading):
+    """Return the cells of the first table under a heading of the README, including its header."""
+    section = README.read_text().split(f"\n## {heading}\n")[1]
+    table = next(block for block in section.split("\n\n") if block.startswith("|"))
+    header, _rule, *rows = table.splitlines()
+    return [row.strip("| ").split(" | ") for row in (header, *rows)]
+
+
+def web_table():
+    runs = saved_result("web").runs
+    yield ["Store (Sentinel's timeout)", "Failed pages", "Wrong logouts, lost saves", "Median, ms", "Slowest, ms"]
+    for title, setup in WEB_SETUPS.items():
+        totals = [run.total for run in runs[setup]]
+        failed = sum(total.failed_pages for total in totals)
+        harmed = sum(total.unwanted_logouts + total.undone_logouts + total.lost_saves for total in totals)
+        median_ms = median(total.p50_ms for total in totals)
+        slowest_ms = max(total.max_ms for total in totals)
+        yield [title, f"{failed:,}", f"{harmed:,}", format_figure(median_ms), format_figure(slowest_ms)]
+
+
+def performance_table():
+    comparison = saved_result("peers")
+    etcd = f"etcd {comparison.versions[peers.ETCD]}, linearizable"
+    yield ["Measurement", "zdynamo", "zdynamo, linearizable", etcd, "Redis with `WAIT`"]
+    for title, label in WORKLOADS.items():
+        linearizable = label.replace(":", "+linearizable:")
+        rows = [
+            comparison.find(label, peers.FSYNC),
+            comparison.find(linearizable, peers.FSYNC),
+            comparison.find(linearizable, peers.ETCD),
+            comparison.find(label, peers.REDIS_FSYNC),
+        ]
+        yield [title, *(format_figure(median(row.rates)) for row in rows)]
+    faults = saved_result("availability").results
+    paused = {row.system: format_figure(row.p999_ms) for row in faults if row.fault == "pause"}
+    leader = f"{paused['etcd-leader']} or {paused['etcd-tuned']}"
+    yield ["p99.9 during a freeze, ms", paused["ordinary"], paused["linearizable"], leader, "unmeasured"]
+
+
+def test_the_web_figures_equal_the_saved_results():
+    assert table_under("Keep users logged in") == list(web_table())
+
+
+def test_the_rates_and_pauses_equal_the_saved_results():
+    assert table_under("Performance") == list(performance_table())

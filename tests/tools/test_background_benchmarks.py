@@ -2,7 +2,6 @@
 
 import pytest
 from benchmarks.rebalance import join_in_wave
-from benchmarks.tables.background import tabulate_sessions
 from benchmarks.volume import sessions
 from msgspec.structs import replace
 
@@ -36,18 +35,6 @@ def test_sessions_fail_if_reaping_falls_behind():
     assert list(sessions.find_problems(ROW)) == []
     assert list(sessions.find_problems(replace(ROW, reaped_s=18))) == [
         "eventual at 25 per second: a node reaped only 18 keys per second"
-    ]
-
-
-def test_each_row_of_sessions_follows_its_control_and_has_its_failed_puts():
-    control = replace(ROW, is_expiring=False)
-
-    sample = tabulate_sessions(sessions.Result([control, replace(control, rate=500), replace(ROW, failed=3)]))
-
-    assert [(title, cells["Failed"]) for title, cells in sample.items()] == [
-        ("Ordinary, 25, control", 0),
-        ("Ordinary, 25, expiry", 3),
-        ("Ordinary, 500, control", 0),
     ]
 
 

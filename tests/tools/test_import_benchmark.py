@@ -1,7 +1,6 @@
 """The benchmark of `zdynamo import`."""
 
 import pytest
-from benchmarks import page
 from benchmarks.redis_gateway import redis_import
 from redis import Redis
 from support.clusters import running
@@ -10,13 +9,11 @@ from support.redis_server import redis_server
 
 
 @pytest.mark.release
-def test_a_small_run_is_correct_and_is_rendered(tmp_path):
+def test_a_small_run_is_correct():
     result = redis_import.run(redis_import.Options(keys=500))
 
-    text = page.write_page({"import": page.Section("here", 1, 1, redis_import=result)}, tmp_path).read_text()
-
     assert result.written >= 500 and result.memory_mib > 0
-    assert "| Keys that differ | 0 |" in text
+    assert result.tabulate()["Keys that differ"] == 0
 
 
 def test_the_comparison_finds_wrong_missing_and_restored_keys_and_wrong_expiry_times():

@@ -1,7 +1,6 @@
 """A small run of the benchmark of large data sets."""
 
 import pytest
-from benchmarks import page
 from benchmarks.volume import expiry, volume
 
 from zdynamo.console import WrongUsage
@@ -15,8 +14,7 @@ def test_every_step_runs_and_a_kept_cluster_is_reused(tmp_path):
     second = volume.run(volume.Options(steps=["restart", "backup"], **options))
 
     assert first.holds and second.holds
-    text = page.write_page({"volume": page.Section("", 1, 0.2, volume=second)}, tmp_path).read_text()
-    assert "| Clean restart: ready, s |" in text and "2,000 keys on each node" in text
+    assert "Clean restart: ready, s" in [row.measurement for row in second.results]
 
 
 def test_too_few_keys_are_refused():

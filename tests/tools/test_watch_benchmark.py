@@ -1,8 +1,6 @@
-"""The watch benchmark and its section of the benchmarks page."""
+"""The watch benchmark."""
 
-import msgspec
 import pytest
-from benchmarks import page
 from benchmarks.watches import latency, watch
 from benchmarks.watches.resources import Idle, Memory, Stopped
 
@@ -21,16 +19,6 @@ def test_only_growing_memory_fails_the_run_and_missed_targets_are_reported() -> 
     assert [(each.is_latency_met, each.is_idle_cost_met, each.holds) for each in results] == [
         (True, True, True), (False, True, True), (True, False, True), (True, True, False),
     ]  # fmt: skip
-
-
-def test_page_shows_the_saved_figures_and_errors(tmp_path) -> None:
-    saved = msgspec.json.encode(page.Section("", 1, 1.0, watch=result_of(last_mib=70)))
-    section = msgspec.json.decode(saved, type=page.Section)
-
-    text = page.write_page({"watch": section}, tmp_path).read_text()
-
-    assert "| etcd 3.4 | 9 | 9 | 1 | 1 | 9 |" in text and "| Node | 40 | 60 | 70 |" in text
-    assert "memory grew by 10.0 MiB" in text and not section.is_valid
 
 
 def test_missing_etcd_is_reported() -> None:

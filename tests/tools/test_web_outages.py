@@ -1,11 +1,8 @@
 """The judge, the sites and the table of `tools/chaos.py web --outages`, without servers."""
 
-import msgspec
 import pytest
-from benchmarks import page
-from benchmarks.failures.web_outages import Comparison
 from fault_tests.browsing.outage_verdict import History, Sample, judge_outage
-from fault_tests.browsing.outages import plan_sites
+from fault_tests.browsing.outages import plan_sites, tabulate
 from fault_tests.browsing.recipes import read_recipe
 
 from zdynamo.console import WrongUsage
@@ -92,16 +89,8 @@ def test_a_recipe_for_the_gateway_is_refused():
         plan_sites([read_recipe("express")])
 
 
-def test_the_saved_benchmark_shows_the_slowest_times_sums_of_counts_and_errors(tmp_path):
+def test_the_table_has_the_slowest_times_and_the_sums_of_counts():
     outages = [history(sample("plain", 120, ms=ms), killed_workers=1) for ms in (3, 9, 5)]
     runs = [{"django": {"two-killed": judge_outage(outage)}} for outage in outages]
-    versions = dict.fromkeys(["Redis", "Django", "django-redis", "redis-py"], "1")
-    saved = msgspec.json.encode(page.Section("", 3, 0.0, outages=Comparison(runs, versions, 25.0, problems=["a site"])))
-    section = msgspec.json.decode(saved, type=page.Section)
 
-    text = page.write_page({"web-outages": section}, tmp_path).read_text()
-
-    assert "| Django | two killed | 5 | 1 | - | 9 |\n" in text
-    assert "| Django | two killed | 0 | 3 | 0 |\n" in text
-    assert "Error in a site." in text
-    assert not section.is_valid
+    assert list(tabulate(runs)) == [["django", "two killed", "5", "1", "-", "9", "0", "3", "0"]]

@@ -1,7 +1,6 @@
 """Tables, progress bars and plots."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 from typing import Any, TypeVar
@@ -16,46 +15,20 @@ T = TypeVar("T")
 Progress = Callable[..., None]  # The update function of `progress_bar`. Accepts `description` and `advance`.
 
 
-def draw_lines(
-    path: Path, over: Sequence[Any], lines: Mapping[str, Sequence[float]], marker: str = "", **axis: Any
-) -> None:
+def draw_lines(path: Path, over: Sequence[Any], lines: Mapping[str, Sequence[float]], **axis: Any) -> None:
     """Write a line plot as a reproducible SVG file. `axis` is passed to matplotlib's `Axes.set`."""
-    with _svg_figure(path, height=3.6) as figure:
-        axes = figure.subplots()
-        for (name, figures), colour in zip(lines.items(), COLOURS, strict=False):
-            axes.plot(over, figures, marker=marker, label=name, color=colour)
-        axes.set(**axis)
-
-
-def draw_panels(path: Path, panels: Mapping[tuple[str, str], Mapping[str, Mapping[float, float]]], xlabel: str) -> None:
-    """Write a grid of line plots. `panels` has the points of each line, by the labels of the row and the column."""
-    rows = list(dict.fromkeys(row for row, _ in panels))
-    columns = list(dict.fromkeys(column for _, column in panels))
-    with _svg_figure(path, height=3 * len(rows)) as figure:
-        grid = figure.subplots(len(rows), len(columns), sharex=True, sharey="row", squeeze=False)
-        for (row, column), lines in panels.items():
-            axes = grid[rows.index(row), columns.index(column)]
-            for (name, points), colour in zip(lines.items(), COLOURS, strict=False):
-                axes.plot(list(points), list(points.values()), marker="o", label=name, color=colour)
-            axes.set(title=column, xlabel=xlabel, ylabel=row)
-        for axes in figure.axes:
-            axes.set_ylim(bottom=0)
-            axes.label_outer()
-
-
-@contextmanager
-def _svg_figure(path: Path, *, height: float) -> Iterator[Any]:
-    """Yield an empty figure. Then add grids and legends, and save it reproducibly."""
     from matplotlib import rc_context
     from matplotlib.figure import Figure
 
     with rc_context({"svg.hashsalt": path.stem, "svg.fonttype": "none", "font.family": "sans-serif"}):
-        figure = Figure(figsize=(7, height), layout="constrained")
-        yield figure
-        for axes in figure.axes:
-            axes.grid(alpha=0.3)
-            axes.spines[["top", "right"]].set_visible(False)
-            axes.legend(frameon=False)
+        figure = Figure(figsize=(7, 3.6), layout="constrained")
+        axes = figure.subplots()
+        for (name, figures), colour in zip(lines.items(), COLOURS, strict=False):
+            axes.plot(over, figures, label=name, color=colour)
+        axes.set(**axis)
+        axes.grid(alpha=0.3)
+        axes.spines[["top", "right"]].set_visible(False)
+        axes.legend(frameon=False)
         figure.savefig(path, metadata={"Date": None})
 
 

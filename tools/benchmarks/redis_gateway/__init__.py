@@ -1,1 +1,1 @@
-"""Comparisons of the Redis gateway with Redis."""
+"""Benchmarks of the Redis gateway, and the Redis servers of the comparisons."""

@@ -1,4 +1,4 @@
-"""Measure the resident memory that idle connections add to a Redis gateway, and to Redis.
+"""Measure the resident memory that idle connections add to a Redis gateway.
 
 Each connection sends one GET, reads the reply and stays open. The kernel's socket buffers are not included.
 
@@ -6,7 +6,6 @@ Exits with 1 if a connection fails, or if the gateway exceeds 100 MiB per 5,000 
 
     tools/bench.py idle-connections
     tools/bench.py idle-connections --connections 9000 --json
-    tools/bench.py report --only redis                   write the results to the benchmarks page
 """
 
 from contextlib import ExitStack
@@ -18,14 +17,7 @@ from harness.resources import MIB
 from harness.runner import CheckedResult
 from msgspec import Struct
 
-from benchmarks.redis_gateway.servers import (
-    NO_PERSISTENCE,
-    Endpoint,
-    RedisServer,
-    find_program,
-    running_gateway,
-    running_redis,
-)
+from benchmarks.redis_gateway.servers import Endpoint, running_gateway
 from benchmarks.systems.system import SystemFailed
 from zdynamo.devtools.local_cluster import HOST
 from zdynamo.system.processes import raise_file_limit
@@ -36,24 +28,20 @@ GROUP = 50  # Connections that send their command concurrently.
 
 class Options(Struct):
     connections: Annotated[int, "number of idle connections"] = TARGET_CONNECTIONS
-    redis: RedisServer = "redis-server"
 
 
 class Result(CheckedResult):
-    """The growth of each process's resident memory."""
+    """The growth of the gateway's resident memory."""
 
     connections: int
     zdynamo_mib: float
-    redis_mib: float
 
 
 def run(options: Options) -> Result:
-    program = find_program(options.redis)
     raise_file_limit()
     with running_gateway() as (_, gateway):
         zdynamo_mib = measure(gateway, options.connections)
-    with running_redis(program, NO_PERSISTENCE) as redis:
-        result = Result(options.connections, zdynamo_mib, measure(redis, options.connections))
+    result = Result(options.connections, zdynamo_mib)
     limit_mib = TARGET_MIB * max(1, options.connections / TARGET_CONNECTIONS)
     if zdynamo_mib >= limit_mib:
         result.problems.append(
@@ -81,6 +69,4 @@ def measure(endpoint: Endpoint, connections: int) -> float:
 
 
 def show(result: Result) -> None:
-    show_summary(
-        {"connections": result.connections, "gateway, MiB": result.zdynamo_mib, "Redis, MiB": result.redis_mib}
-    )
+    show_summary({"connections": result.connections, "gateway, MiB": result.zdynamo_mib})

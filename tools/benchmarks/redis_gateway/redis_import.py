@@ -7,7 +7,6 @@ cluster, before and after the import.
 Exits with 1 if a key differs, or if the rate, the memory or an expiry time misses its target.
 
     tools/bench.py redis-import --keys 50000
-    tools/bench.py report --only import        write the results for a million keys to the benchmarks page
 """
 
 import json

@@ -1,15 +1,14 @@
-"""Compare how soon Sentinel clients resume after their server fails: on zdynamo, and on Redis with Sentinel.
+"""Measure how soon Sentinel clients resume after their Redis gateway fails.
 
 redis-py, ioredis and node-redis run at the same time, with the settings of docs/guide/redis-failover.md, and each sets
-new keys one after another. Each system has three servers in separate network namespaces, which requires root. The
+new keys one after another. The cluster has three servers in separate network namespaces, which requires root. The
 server that the clients use is killed, frozen (SIGSTOP), isolated from the other servers, or unreachable for everyone.
-Each measurement starts a new system, and finally looks up every acknowledged key on the surviving servers.
+Each measurement starts a new cluster, and finally looks up every acknowledged key on the surviving servers.
 
 Exits with 1 if zdynamo loses an acknowledged write. Gaps are only reported.
 
     tools/bench.py sentinel-clients
-    tools/bench.py sentinel-clients --faults kill --systems zdynamo --rounds 5 --json
-    tools/bench.py report --only sentinel                write the results to the benchmarks page
+    tools/bench.py sentinel-clients --faults kill --rounds 5 --json
 """
 
 import signal
@@ -18,7 +17,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
-from itertools import pairwise, product
+from itertools import pairwise
 from typing import Annotated, Literal, get_args
 
 import psutil
@@ -31,13 +30,11 @@ from harness.runner import CheckedResult
 from msgspec import Struct
 
 from benchmarks.failures.clusters import NAMES, zdynamo
-from benchmarks.redis_gateway.sentinels import REDIS_PORT, SENTINEL_PORT, running_sentinels
-from benchmarks.redis_gateway.servers import RedisServer, find_program, query, signal_all
+from benchmarks.redis_gateway.sentinels import REDIS_PORT
+from benchmarks.redis_gateway.servers import query, signal_all
 from benchmarks.redis_gateway.writers import LIBRARIES, count_failed, example_of, library_version, writing
-from benchmarks.systems.system import version_of
 
 Fault = Literal["kill", "freeze", "isolate", "unreachable"]
-System = Literal["zdynamo", "Redis"]
 
 VICTIM = NAMES[0]  # The first sentinel of every client, and the server that it names.
 STEADY_WRITES = 20  # Each client makes this many writes before the fault, and after the failover.
@@ -47,11 +44,8 @@ GAP_TARGETS_MS = {"kill": 1_000, "freeze": 10_000, "isolate": 10_000, "unreachab
 
 class Options(Struct):
     faults: Annotated[Sequence[Fault], "faults to inject"] = get_args(Fault)
-    systems: Annotated[Sequence[System], "systems to measure"] = get_args(System)
     seconds: Annotated[float, "minimum duration of each fault, which lasts until all clients have resumed"] = 5.0
     rounds: Rounds = 3
-    down_after_ms: Annotated[int, "Sentinel's down-after-milliseconds; the default equals the gateway's"] = 3_000
-    redis: RedisServer = "redis-server"
 
 
 class Figures(Struct):
@@ -60,14 +54,13 @@ class Figures(Struct):
     gaps_ms: dict[str, int]  # By library, the longest interval between acknowledged writes.
     acknowledged: int
     lost: int
-    failed: int | None = None  # None in a saved run that did not count them.
+    failed: int
 
 
 class Row(Struct):
-    """The results of one system under one fault."""
+    """The results of one fault."""
 
     fault: Fault
-    system: System
     rounds: list[Figures]
 
     def describe_gap(self, library: str) -> str:
@@ -75,31 +68,28 @@ class Row(Struct):
         gaps = [figures.gaps_ms[library] / 1000 for figures in self.rounds]
         return format_figure(gaps)
 
-    def describe_failed(self) -> str:
-        counts = [figures.failed for figures in self.rounds if figures.failed is not None]
-        return f"{sum(counts):,}" if counts else "not counted"
 
-
-class Comparison(CheckedResult):
+class Result(CheckedResult):
     """The results of a run."""
 
     results: list[Row]
-    versions: dict[str, str]  # Of Redis and each library.
-    down_after_ms: int
+    versions: dict[str, str]  # By library.
 
     def tabulate(self) -> list[list[str]]:
-        """Return a header and one row per fault and system."""
+        """Return a header and one row per fault."""
         libraries = [f"{library} {self.versions[library]}" for library in LIBRARIES]
-        table = [["Fault", "System", *libraries, "Lost writes", "Failed writes"]]
+        table = [["Fault", *libraries, "Lost writes", "Failed writes"]]
         for row in self.results:
-            lost, acknowledged = sum(each.lost for each in row.rounds), sum(each.acknowledged for each in row.rounds)
+            lost = sum(each.lost for each in row.rounds)
+            acknowledged = sum(each.acknowledged for each in row.rounds)
+            failed = sum(each.failed for each in row.rounds)
             gaps = map(row.describe_gap, LIBRARIES)
-            table.append([row.fault, row.system, *gaps, f"{lost:,} of {acknowledged:,}", row.describe_failed()])
+            table.append([row.fault, *gaps, f"{lost:,} of {acknowledged:,}", f"{failed:,}"])
         return table
 
 
 class Servers(Struct):
-    """A running system."""
+    """The running gateways."""
 
     sentinels: list[Address]
     victim_processes: list[psutil.Process]
@@ -110,25 +100,21 @@ class Servers(Struct):
         return (reply[0].decode(), int(reply[1])) if reply else None
 
 
-def run(options: Options) -> Comparison:
-    program = find_program(options.redis)
+def run(options: Options) -> Result:
+    def measure_fault(fault: Fault) -> Figures:
+        with Hosts(NAMES) as hosts, _gateways(hosts) as servers:
+            return measure(servers, hosts, fault, options.seconds)
 
-    def measure_system(fault: Fault, system: System) -> Figures:
-        with Hosts(NAMES) as hosts:
-            start = _gateways(hosts) if system == "zdynamo" else _sentinels(hosts, program, options.down_after_ms)
-            with start as servers:
-                return measure(servers, hosts, fault, options.seconds)
-
-    measurements = {case: partial(measure_system, *case) for case in product(options.faults, options.systems)}
-    rows = [Row(*case, rounds) for case, rounds in alternate(options.rounds, measurements, "failing servers").items()]
+    measurements = {fault: partial(measure_fault, fault) for fault in options.faults}
+    rows = [Row(fault, rounds) for fault, rounds in alternate(options.rounds, measurements, "failing servers").items()]
     problems = [
-        f"zdynamo, {row.fault}: {figures.lost} acknowledged writes were lost"
+        f"{row.fault}: {figures.lost} acknowledged writes were lost"
         for row in rows
         for figures in row.rounds
-        if row.system == "zdynamo" and figures.lost
+        if figures.lost
     ]
-    versions = {"Redis": version_of(program)} | {library: library_version(library) for library in LIBRARIES}
-    return Comparison(rows, versions, options.down_after_ms, problems=problems)
+    versions = {library: library_version(library) for library in LIBRARIES}
+    return Result(rows, versions, problems=problems)
 
 
 def measure(servers: Servers, hosts: Hosts, fault: Fault, seconds: float) -> Figures:
@@ -181,17 +167,10 @@ def _gateways(hosts: Hosts) -> Iterator[Servers]:
         yield Servers(addresses, [node, *node.children()])
 
 
-@contextmanager
-def _sentinels(hosts: Hosts, program: str, down_after_ms: int) -> Iterator[Servers]:
-    with running_sentinels(hosts, program, down_after_ms) as servers:
-        addresses = [(hosts.ip(name), SENTINEL_PORT) for name in NAMES]
-        yield Servers(addresses, [psutil.Process(each.process.pid) for each in servers[VICTIM]])
-
-
-def show(comparison: Comparison) -> None:
-    header, *rows = comparison.tabulate()
+def show(result: Result) -> None:
+    header, *rows = result.tabulate()
     show_rows([cell.upper() for cell in header], rows)
-    for row in (row for row in comparison.results if row.system == "zdynamo"):
+    for row in result.results:
         longest_ms, target_ms = max(max(each.gaps_ms.values()) for each in row.rounds), GAP_TARGETS_MS[row.fault]
         verdict = "" if longest_ms <= target_ms else " (MISSED)"
-        print(f"{row.fault}: zdynamo's longest gap is {longest_ms:,} ms; the target is {target_ms:,} ms{verdict}")
+        print(f"{row.fault}: the longest gap is {longest_ms:,} ms; the target is {target_ms:,} ms{verdict}")

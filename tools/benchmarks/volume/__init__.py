@@ -1,1 +1,1 @@
-"""The benchmark of large data sets."""
+"""Benchmarks of large data sets, and of reaping."""

@@ -13,7 +13,6 @@ Exits with 1 if a request fails or memory does not level off. A missed target is
 
     tools/bench.py watch
     tools/bench.py watch --etcd ~/etcd/bin/etcd --samples 2000 --json
-    tools/bench.py report --only watch                   write the results to the benchmarks page
 """
 
 import os
