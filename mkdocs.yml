@@ -64,6 +64,7 @@ nav:
   - Start:
       - Home: index.md
       - quickstart.md
+      - when-to-use.md
       - consistency.md
       - durability.md
   - Learn:
