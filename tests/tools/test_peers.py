@@ -8,6 +8,7 @@ import pytest
 from benchmarks.sections.peers import render
 from benchmarks.systems import etcd, grpc, http, redis
 from benchmarks.systems.system import VALUE, Sample, Workload
+from redis import RedisError
 
 from zdynamo.console import WrongUsage
 
@@ -97,6 +98,12 @@ def test_a_put_to_redis_counts_once_it_is_replicated() -> None:
     assert redis.successes(b"+OK\r\n-OOM no memory\r\n:2\r\n") == 1
     assert redis.successes(b"+OK\r\n+OK\r\n:0\r\n") == 0
     assert redis.successes(b"+OK\r\n$100\r\n%b\r\n:0\r\n" % VALUE) == 1
+
+
+@pytest.mark.parametrize("result", [None, [True, 0]])
+def test_a_missing_value_or_an_unreplicated_put_of_redis_py_is_an_error(result: object) -> None:
+    with pytest.raises(RedisError):
+        redis.check_result(result)
 
 
 def test_a_call_to_etcd_without_a_response_body_fails_however_its_bytes_arrive() -> None:

@@ -135,8 +135,12 @@ class RedisSystem:
         async def call() -> None:
             check_result(await send())
 
+        async def fill_pool() -> None:  # The warm-up is too short to open all connections.
+            await asyncio.gather(*(client.ping() for _ in range(workload.in_flight)))
+
         with asyncio.Runner() as runner:
             try:
+                runner.run(fill_pool())
                 yield lambda seconds: runner.run(run_calls(call, redis.RedisError, workload.in_flight, seconds))
             finally:
                 runner.run(client.aclose())
