@@ -150,5 +150,8 @@ nav:
   - Project:
       - ARCHITECTURE.md
       - CONTRIBUTING.md
+      - zdynamo/simulation/README.md
+      - zdynamo/simulation/EXEMPTIONS.md
       - tools/README.md
+      - tools/fault_tests/README.md
       - CHANGELOG.md

@@ -9,7 +9,8 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 MUTATIONS = mutate.load()
-PROMISES = (ROOT / "docs" / "design" / "verification.md").read_text()
+PAGES = ("docs/design/verification.md", "zdynamo/simulation/README.md")
+PROMISES = "".join((ROOT / page).read_text() for page in PAGES)
 
 
 def test_every_mutation_changes_a_text_that_occurs_exactly_once() -> None:

@@ -59,7 +59,7 @@ class Mutation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     name: str
     rule: str  # one sentence
-    promise: str  # The guarantee in docs/design/verification.md that depends on the rule.
+    promise: str  # The guarantee (docs/design/verification.md) or simulator invariant that depends on the rule.
     file: str
     old: str  # Must occur exactly once in `file`.
     new: str

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-PAGE = ROOT / "docs" / "design" / "limits-of-checks.md"
-VERIFICATION = PAGE.with_name("verification.md")
+PAGE = ROOT / "zdynamo" / "simulation" / "EXEMPTIONS.md"
+VERIFICATION = ROOT / "docs" / "design" / "verification.md"
 ROW = re.compile(r'^\| `([a-z-]+)` \| [^|]+ \| [^|]+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
 CITATIONS = {name: (sentence, page) for name, sentence, page in ROW.findall(PAGE.read_text())}
 CHECKERS = (ROOT / "zdynamo" / "simulation", ROOT / "tools" / "fault_tests" / "experiment")

@@ -28,7 +28,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/guide/watch.md",
         "docs/guide/types.md",
         "docs/guide/linearizable.md",
-        "docs/design/verification.md",
+        "zdynamo/simulation/README.md",
     ],
 )
 def test_the_examples_produce_the_documented_output(page: str, zdynamo_cluster: InProcessCluster) -> None:

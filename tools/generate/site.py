@@ -9,7 +9,15 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
-ROOT_PAGES = ("ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md", "tools/README.md")
+ROOT_PAGES = (
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "tools/README.md",
+    "tools/fault_tests/README.md",
+    "zdynamo/simulation/EXEMPTIONS.md",
+    "zdynamo/simulation/README.md",
+)
 # The search prefers these pages, because the references and the changelog mention almost every topic.
 TASK_PAGES = ("guide/", "operations/", "quickstart.md", "consistency.md", "durability.md")
 FOLDERS = ("configs",)

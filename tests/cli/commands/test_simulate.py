@@ -113,7 +113,7 @@ def test_the_help_names_every_fault(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 def test_every_fault_is_documented() -> None:
-    text = (Path(__file__).parents[3] / "docs" / "design" / "verification.md").read_text()
+    text = (Path(__file__).parents[3] / "zdynamo" / "simulation" / "README.md").read_text()
     tables = "".join(block + "\n" for block in text.split("\n\n") if block.startswith("| Fault |"))
     cells = re.findall(r"^\| ((?:`[a-z-]+` ?)+)\| [^|]+ \|$", tables, re.MULTILINE)
 
