@@ -119,7 +119,6 @@ nav:
       - operations/sites.md
       - operations/multi-core.md
       - operations/upgrade.md
-      - operations/upgrade-earlier.md
       - operations/backup.md
       - operations/security.md
       - operations/monitoring.md

@@ -103,9 +103,7 @@ def finalize():
 
 @pytest.mark.release
 def test_a_killed_0_1_cluster_is_migrated_rolled_back_migrated_again_and_finalized():
-    (rollback,) = re.findall(
-        r"```sh\n([^`]*rollback-0\.1[^`]*)```", (ROOT / "docs" / "operations" / "upgrade-earlier.md").read_text()
-    )
+    (rollback,) = re.findall(r"```sh\n([^`]*rollback-0\.1[^`]*)```", (ROOT / "CHANGELOG.md").read_text())
     write_sample_data("0.1", Path())
 
     with running() as client:

@@ -72,6 +72,14 @@ def test_the_section_that_the_restore_manifest_names_exists(site: dict[str, Any]
     assert "restore-a-backup" in anchors_of(ROOT / "docs" / "operations" / "kubernetes.md", site)
 
 
+def test_the_changelog_states_the_commit_of_every_release() -> None:
+    text = (ROOT / "CHANGELOG.md").read_text()
+
+    commits = re.findall(r"^## (\d+\.\d+).*\n\nCommit `(\w+)`", text, re.MULTILINE)
+
+    assert dict(commits) == COMMITS
+
+
 def test_every_source_path_in_the_docs_exists() -> None:
     named = {path for page in PAGES for path in SOURCE_PATH.findall(prose_of(page))}
 

@@ -7,7 +7,7 @@ from harness.releases import ROOT
 
 COMPAT = ROOT / "tests" / "compat"
 KEYS_ARGUMENT = r"Client\.keys position 0 "  # Its meanings are tested in tests/compat/test_shims.py.
-# The conflicts in docs/operations/upgrade-earlier.md. This table never grows.
+# See "Conflicts between 0.1 and 0.2" in CHANGELOG.md. This table never grows.
 CONFLICTS = {
     "0.1": [
         KEYS_ARGUMENT,
