@@ -5,9 +5,12 @@ from statistics import median
 
 import msgspec
 import peers
+import pytest
 from benchmarks import page, report
 from benchmarks.failures import web_sessions
 from harness.output import format_figure
+
+pytestmark = pytest.mark.slow  # The tools need packages that `make test` does not install.
 
 README = Path(__file__).parents[2] / "README.md"
 WEB_SETUPS = {
