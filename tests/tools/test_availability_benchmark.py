@@ -50,6 +50,15 @@ def test_warm_up_is_excluded_and_the_late_p99_starts_three_seconds_after_the_fau
     assert (row.p50_ms, row.p99_ms, row.p999_ms, row.late_p99_ms) == (2, 100, 500, 2)
 
 
+def test_the_published_median_excludes_an_election():
+    row = summarize("etcd-leader", "kill", trace_of([1.0] * 450 + [0.002] * 150), RATE)
+
+    text = "\n".join(render(FailureTable([row], RATE, 20, measurements=[row])))
+
+    assert row.p50_ms == 1000
+    assert "| Linearizable | - | 2 | - | - | - |" in text
+
+
 def test_a_quick_failure_does_not_improve_the_percentiles():
     row = summarize("ordinary", "kill", trace_of([0.001] * 300, failed=[190, 299]), RATE)
 

@@ -56,7 +56,7 @@ ELECTION_MS: dict[System, int] = {"etcd-leader": 1000, "etcd-tuned": 100, "etcd-
 WARM_UP_SECONDS = 2.0
 LEAD_SECONDS = 0.1  # The measurement starts this long before the fault, to include the requests that are in flight.
 CHOICE_SECONDS = 0.5  # The victim is chosen only this long before the fault, because etcd's leader can change.
-SETTLING_SECONDS = 3.0  # The late p99 covers the requests that are due at least this long after the fault.
+SETTLING_SECONDS = 3.0  # The late figures cover the requests that are due at least this long after the fault.
 P999_MS_MAX = 100  # The target for ordinary buckets with a node killed or paused.
 LATE_RATIO_MAX = 2  # The target for their late p99 with a node slow or isolated, relative to the p99 without a fault.
 
@@ -86,6 +86,7 @@ class Row(Struct):
     late_p99_ms: float | None  # None if the fault was too short.
     send_lag_p999_ms: float  # How late the load process sent requests. The latencies include this.
     slow_puts_percent: float | None = None  # The share of puts that the slow zdynamo node coordinated.
+    late_p50_ms: float | None = None
 
 
 class FailureTable(Struct):
@@ -213,6 +214,7 @@ def summarize(system: System, fault: Fault, trace: Trace, rate: float) -> Row:
         p50_ms=_percentile_ms(measured, 0.5),
         p99_ms=_percentile_ms(measured, 0.99),
         p999_ms=_percentile_ms(measured, 0.999),
+        late_p50_ms=_percentile_ms(late, 0.5) if late else None,
         late_p99_ms=_percentile_ms(late, 0.99) if late else None,
         send_lag_p999_ms=_percentile_ms(trace.sent[first:], 0.999),
     )

@@ -12,9 +12,10 @@ INTRODUCTION = """`tools/bench.py sites` delays packets between [three sites](..
 {ab} ms between A and B, {ac} ms between A and C, {bc} ms between B and C, and {aa} ms within a site. A is zdynamo's
 home site, and has etcd's leader. A client in each site sends one request at a time. Cells show the median of {samples}
 requests in milliseconds, with the 90th percentile in parentheses."""
-METHOD = """Each site has one node, or two for N=6. All nodes call fsync before they acknowledge a write. zdynamo's
-deletes have no context. etcd {version} has an election timeout of {election_ms:,} ms, as its tuning guide advises for
-these round trips. Its get with R=1 is a serializable read, and its locks reuse one lease."""
+METHOD = """Each site has one node, or two for N=6, where six nodes compete for the machine's cores and disk. All nodes
+call fsync before they acknowledge a write. zdynamo's deletes have no context. etcd {version} has an election timeout of
+{election_ms:,} ms, as its tuning guide advises for these round trips. Its get with R=1 is a serializable read, and its
+locks reuse one lease."""
 CLIENTS = """The clients differ: zdynamo uses `Client`, and etcd a minimal client of the local member's JSON gateway,
 which is slower than gRPC. The get with R=1 includes the cost of each client, so disregard differences below its
 latency."""
