@@ -58,10 +58,10 @@ class Zdynamo:
     def __init__(self, cluster: KillableCluster, workloads: Sequence[Workload]) -> None:
         """Create the buckets that the workloads use, and write every key once. Raises: RequestError, SystemFailed."""
         self._cluster = cluster
-        self.pids = self._running_pids()
+        self.pids = [child.process.pid for child in cluster.children if child.process]
         self._address = cluster.addresses[0]
         self._generators: dict[Workload, Generator] = {}
-        buckets = dict.fromkeys([BUCKET, *map(self._bucket_of, workloads)])
+        buckets = dict.fromkeys([BUCKET, *map(bucket_of, workloads)])
         with Client(self._address, deadline_ms=FILL_MS) as client:
             if LINEARIZABLE_BUCKET in buckets:
                 client.create_bucket(LINEARIZABLE_BUCKET, consistency="linearizable")
@@ -78,21 +78,12 @@ class Zdynamo:
         }
         with ExitStack() as stack:
             if workload.feature == "watch":
-                stack.enter_context(self._watching(self._bucket_of(workload)))
+                stack.enter_context(self._watching(bucket_of(workload)))
             yield stack.enter_context(drivers.get(workload.driver, self._connect_generator)(workload))
 
     def read_back(self, name: str) -> bytes:
         with Client(self._address) as client:
             return bytes(client.get(name, bucket=BUCKET).value)
-
-    def _running_pids(self) -> list[int]:
-        return [child.process.pid for child in self._cluster.children if child.process]
-
-    def _bucket_of(self, workload: Workload) -> str:
-        return bucket_of(workload)
-
-    def _names_of(self, workload: Workload) -> Iterator[str]:
-        return self._names[self._bucket_of(workload)]
 
     @contextmanager
     def _connect_generator(self, workload: Workload) -> Iterator[Load]:
@@ -103,15 +94,15 @@ class Zdynamo:
             return load.latencies, sum(measured.errors.values())
 
         topology = self._cluster.topology()
-        bucket = self._bucket_of(workload)
+        bucket = bucket_of(workload)
         kind = LinearizableGenerator if bucket == LINEARIZABLE_BUCKET else LoadGenerator
         with kind(topology, keys=len(NAMES), value_bytes=VALUE_BYTES, clients=workload.clients, bucket=bucket) as load:
             yield run
 
     @contextmanager
     def _connect_async(self, workload: Workload) -> Iterator[Load]:
-        client, bucket = AsyncClient(self._address), self._bucket_of(workload)
-        names, contexts = self._names_of(workload), self._contexts[bucket]
+        client, bucket = AsyncClient(self._address), bucket_of(workload)
+        names, contexts = self._names[bucket], self._contexts[bucket]
 
         async def put_with_context() -> None:
             name = next(names)
@@ -126,8 +117,8 @@ class Zdynamo:
 
     @contextmanager
     def _connect_blocking(self, workload: Workload) -> Iterator[Load]:
-        bucket = self._bucket_of(workload)
-        names, contexts = self._names_of(workload), self._contexts[bucket]
+        bucket = bucket_of(workload)
+        names, contexts = self._names[bucket], self._contexts[bucket]
 
         def put_with_context() -> None:
             name = next(names)
@@ -147,7 +138,7 @@ class Zdynamo:
         if workload.driver == "redis":
             options = (b"EX", b"%d" % TTL_SECONDS) if workload.feature == "ttl" else ()
             return Generator(partial(redis.Gateway, node.redis_port, token), *redis.commands(*options))
-        paths = [f"/v1/buckets/{self._bucket_of(workload)}/keys/{name}" for name in NAMES]
+        paths = [f"/v1/buckets/{bucket_of(workload)}/keys/{name}" for name in NAMES]
         puts = [http.request_of("PUT", path, VALUE, token) for path in paths]
         gets = [http.request_of("GET", path, token=token) for path in paths]
         return Generator(partial(http.Http, node.port + 3), puts, gets)
@@ -185,12 +176,12 @@ def calls_of(client: Client | AsyncClient, workload: Workload, names: Iterator[s
     return call
 
 
-def fill(client: Client, bucket: str, names: Sequence[str] = NAMES, ttl_ms: int | None = None) -> dict[str, bytes]:
+def fill(client: Client, bucket: str) -> dict[str, bytes]:
     """Write every key, and return the contexts. Raises: SystemFailed."""
     contexts = {}
-    for start in range(0, len(names), FILL_KEYS):
-        values = dict.fromkeys(names[start : start + FILL_KEYS], VALUE)
-        for name, result in client.put_many(values, bucket=bucket, ttl_ms=ttl_ms).items():
+    for start in range(0, len(NAMES), FILL_KEYS):
+        values = dict.fromkeys(NAMES[start : start + FILL_KEYS], VALUE)
+        for name, result in client.put_many(values, bucket=bucket).items():
             if not isinstance(result, bytes):
                 raise SystemFailed(f"zdynamo failed to store the initial keys: {result}")
             contexts[name] = result
@@ -198,7 +189,7 @@ def fill(client: Client, bucket: str, names: Sequence[str] = NAMES, ttl_ms: int 
 
 
 @contextmanager
-def zdynamo(workloads: Sequence[Workload], *, fsync: bool, system: type[Zdynamo] = Zdynamo) -> Iterator[Zdynamo]:
+def zdynamo(workloads: Sequence[Workload], *, fsync: bool) -> Iterator[Zdynamo]:
     """Start and fill a cluster, in memory or with fsync before each acknowledgement.
 
     The first node has the gateways that the workloads use. If they need a token, the cluster has a key, and the token
@@ -225,4 +216,4 @@ def zdynamo(workloads: Sequence[Workload], *, fsync: bool, system: type[Zdynamo]
         ):
             raise SystemFailed(f"a gateway failed to start: {first.last_words()}")
         wait_until(lambda: "redis" not in drivers or has_buckets(cluster.topology()))
-        yield system(cluster, workloads)
+        yield Zdynamo(cluster, workloads)

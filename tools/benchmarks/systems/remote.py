@@ -2,10 +2,9 @@
 
 import os
 import subprocess
-from collections.abc import Callable, Sequence
 from multiprocessing import Pipe
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 from harness.resources import cpu_seconds
@@ -15,18 +14,17 @@ from benchmarks.systems.system import Sample, SystemFailed, Workload
 from benchmarks.systems.worker import Start
 
 TOOLS = Path(__file__).resolve().parents[2]
-T = TypeVar("T")
 
 
 class RemoteSystem:
     """A system that runs until `close` is called or this process exits."""
 
-    def __init__(self, python: str, start: Start, wrapper: Sequence[str] = ()) -> None:
-        """Begin to start the system in a new process of the interpreter `python`, run by the command `wrapper`."""
+    def __init__(self, python: str, start: Start) -> None:
+        """Begin to start the system in a new process of the interpreter `python`."""
         self._pipe, theirs = Pipe()
         with theirs:
             self._worker = subprocess.Popen(
-                [*wrapper, python, "-P", "-m", "benchmarks.systems.worker", str(theirs.fileno())],
+                [python, "-P", "-m", "benchmarks.systems.worker", str(theirs.fileno())],
                 env=os.environ | {"PYTHONPATH": str(TOOLS)},
                 pass_fds=[theirs.fileno()],
                 process_group=0,  # Only the parent receives Ctrl-C.
@@ -51,13 +49,6 @@ class RemoteSystem:
             nodes_us=(_cpu_us(self._nodes) - nodes_before) / sample.requests,
             gateway_us=(_cpu_us(gateways) - gateways_before) / sample.requests,
         )
-
-    def call(self, method: Callable[[Any], T]) -> T:
-        """Call a method of the system in its process. It may restart nodes. Raises: SystemFailed."""
-        self._pipe.send(method)
-        result: T = self._receive()
-        self.wait_ready()
-        return result
 
     def close(self) -> None:
         self._pipe.close()

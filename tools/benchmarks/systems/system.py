@@ -39,20 +39,6 @@ FEATURES = {  # The drivers, and the features that each can add to its requests.
     "redis": ("ttl", "token", "watch"),
     "http": ("token", "watch", "linearizable"),
 }
-OPERATION_TITLES = {"put": "Puts", "get": "Gets", "mixed": "Gets and puts"}
-DRIVER_TITLES = {
-    "async": ", `AsyncClient`",
-    "blocking": ", `Client`",
-    "linearizable": ", linearizable",
-    "redis": ", Redis gateway",
-    "http": ", HTTP",
-}
-FEATURE_TITLES = {
-    "context": " with a context",
-    "ttl": " with a TTL",
-    "token": " with a token",
-    "watch": " during a watch",
-}
 CONNECTION_DRIVERS = ("connections", "redis", "http")  # These open a connection for each request in flight.
 
 
@@ -71,14 +57,6 @@ class Workload(Struct, frozen=True):
     @property
     def name(self) -> str:
         return self.op + (self.driver and f"-{self.driver}") + (self.feature and f"+{self.feature}")
-
-    @property
-    def title(self) -> str:
-        """The name of its row in the manual."""
-        what = OPERATION_TITLES[self.op] + FEATURE_TITLES.get(self.feature, "") + DRIVER_TITLES.get(self.driver, "")
-        if self.driver in CONNECTION_DRIVERS:
-            return f"{what}, {self.in_flight} {'connections' if self.in_flight > 1 else 'connection'}"
-        return f"{what}, {self.in_flight} in flight" if self.in_flight > 1 else f"{what}, one at a time"
 
     @property
     def clients(self) -> int:

@@ -17,10 +17,7 @@ Start = Callable[[], AbstractContextManager[System]]
 
 
 def serve(parent: Connection) -> None:
-    """Send the nodes' process IDs. Then, for each workload, send None after the warm-up and then the sample.
-
-    For a function, send its result for the system, and then the process IDs again.
-    """
+    """Send the nodes' process IDs. Then, for each workload, send None after the warm-up and then the sample."""
     start: Start = parent.recv()
     try:
         with start() as system:
@@ -28,12 +25,7 @@ def serve(parent: Connection) -> None:
                 raise SystemFailed("a system did not return a value that it had stored")
             parent.send(system.pids)
             while True:
-                request = parent.recv()
-                if callable(request):
-                    parent.send(request(system))
-                    parent.send(system.pids)
-                    continue
-                workload, seconds = request
+                workload, seconds = parent.recv()
                 with system.connect(workload) as load:
                     parent.send(sample(load, seconds, partial(parent.send, None)))
     except ZdynamoError as error:
