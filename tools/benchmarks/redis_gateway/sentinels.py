@@ -41,19 +41,19 @@ class RedisServers:
 
     def stop(self, name: str) -> None:
         """Stop the primary as Redis's manual advises, after pausing its clients and failing over."""
-        others = [other for other in self._servers if other != name]
         # The pause also blocks the sentinels' connections, which must not start a second failover.
-        self._set_down_after(others, DEFAULT_DOWN_AFTER_MS)
-        self._command(name, REDIS_PORT, f"CLIENT PAUSE {DEFAULT_DOWN_AFTER_MS}")
-        self._command(others[0], SENTINEL_PORT, "SENTINEL FAILOVER mymaster")
+        self._set_down_after(DEFAULT_DOWN_AFTER_MS)
+        self._command(name, REDIS_PORT, f"CLIENT PAUSE {DEFAULT_DOWN_AFTER_MS} ALL")  # WRITE would allow stale reads.
+        survivor = next(other for other in self._servers if other != name)
+        self._command(survivor, SENTINEL_PORT, "SENTINEL FAILOVER mymaster")
         wait_until(lambda: self.find_primary() != name)
         signal_all(self.processes(name), signal.SIGTERM)
-        self._set_down_after(others, self._down_after_ms)
 
     def start(self, name: str) -> None:
         for server in self._servers[name]:
             server.process.wait()
             server.restart()
+        self._set_down_after(self._down_after_ms)
 
     def rejoin(self, name: str) -> None:
         """Demote a former primary and disconnect its clients, which the sentinels would do about 10 s later."""
@@ -65,8 +65,8 @@ class RedisServers:
     def is_healthy(self) -> bool:
         return _is_replicating(self._hosts) and _is_monitored(self._hosts)
 
-    def _set_down_after(self, names: list[str], down_after_ms: int) -> None:
-        for name in names:
+    def _set_down_after(self, down_after_ms: int) -> None:
+        for name in self._servers:
             self._command(name, SENTINEL_PORT, f"SENTINEL SET mymaster down-after-milliseconds {down_after_ms}")
 
     def _command(self, name: str, port: int, command: str) -> None:

@@ -7,8 +7,8 @@ from harness.output import format_figure, format_table
 from benchmarks.web.page_cost import BASELINE, LATENCY, Costs, Options
 from benchmarks.web.stores import ZDYNAMO
 
-METHOD = """`tools/bench.py page-cost` serves one page at a time without an HTTP server, in {rounds} of {pages} pages.
-A login checks no password."""
+METHOD = """`tools/bench.py page-cost` serves one page at a time without an HTTP server, in {rounds} of {pages} pages. A
+login checks no password. Only zdynamo skips saves that would hardly extend a session's expiry."""
 DURABILITY = """**Durability is unequal,** as when a site moves from a single server. zdynamo fsyncs each write on two
 of three nodes. Redis is one server without persistence, used through redis-py. PostgreSQL is one server with fsync,
 which stores Django's database sessions and cache over a persistent connection."""

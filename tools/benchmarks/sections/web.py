@@ -11,18 +11,21 @@ WORKLOAD = """In `tools/bench.py web-sessions`, [users](../design/verification.m
 log in, fill a cart and log out, at {rate} pages per second. Each fault hits one of three servers for {seconds:g} s: on
 Redis, always the primary. Counts are sums over {rounds}. Redis's rows name the client and Sentinel's
 `down-after-milliseconds`."""
-RACES = """Half of the logouts race a save. **Django undoes raced logouts even on a healthy Redis:** its `cache` session
-engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
+RACES = """Half of the logouts race a save. **Django, not Redis, undoes the raced logouts:** its `cache`
+session engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
 DEFAULT_TIMEOUT = """With Sentinel's default of 30 s, one longer kill at {rate} pages per second delayed pages by up to
 {seconds} s."""
 OUR_SETTINGS = """Latencies count from the scheduled time, and need spare CPU time. zdynamo has its default timeouts and
 linearizable buckets, which fsync on two nodes."""
-REDIS_SETTINGS = """Each server of Redis {Redis} has a sentinel, `appendfsync always`, `min-replicas-to-write 1`,
-`min-replicas-max-lag 1` and `failover-timeout {failover_ms}`. `CLIENT PAUSE` and `SENTINEL FAILOVER` precede a restart,
-and a returning primary is demoted immediately. Both clients use redis-py {redis-py} with timeouts of 200 ms, and retry
-errors, including `NOREPLICAS`. The first waits for no replica, and trusts one sentinel, even an isolated one. The
-second has custom code that sends `WAIT 1` after each write, and follows all sentinels. Neither guarantees linearizable
-reads."""
+REDIS_CLIENTS = """Both Redis clients add custom code to redis-py {redis-py}, time out after 200 ms, and retry errors,
+including `NOREPLICAS`. The first waits for no replica, and trusts one sentinel. The second sends `WAIT 1` after each
+write, and follows all sentinels. Neither guarantees linearizable reads. Clients still reach an isolated server, which
+is Sentinel's worst case."""
+REDIS_SETTINGS = """Redis {Redis} has `appendfsync always`, `min-replicas-to-write 1` and `min-replicas-max-lag 1`. Each
+server has a sentinel with `failover-timeout {failover_ms}`, and a split vote delays a failover by twice that time. In
+Redis's favour, the benchmark demotes a returning primary immediately, and no fault follows the freeze."""
+REDIS_RESTART = """Before a restart, it raises Sentinel's timeout, sends `CLIENT PAUSE ALL` to prevent lost writes and
+stale reads, and runs `SENTINEL FAILOVER`. Redis's `FAILOVER` command may be faster, and was not measured."""
 
 
 def render(result: Comparison) -> Iterator[str]:
@@ -41,7 +44,9 @@ def render(result: Comparison) -> Iterator[str]:
         yield "Sentinel's default of 30 s was not measured."
     yield from _describe_shortfalls(result)
     yield OUR_SETTINGS
+    yield REDIS_CLIENTS.format_map(result.versions)
     yield REDIS_SETTINGS.format(failover_ms=FAILOVER_TIMEOUT_MS, **result.versions)
+    yield REDIS_RESTART
 
 
 def _describe_shortfalls(result: Comparison) -> Iterator[str]:
