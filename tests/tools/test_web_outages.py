@@ -89,8 +89,8 @@ def test_a_recipe_for_the_gateway_is_refused():
         plan_sites([read_recipe("express")])
 
 
-def test_the_table_has_the_slowest_times_and_the_sums_of_counts():
-    outages = [history(sample("plain", 120, ms=ms), killed_workers=1) for ms in (3, 9, 5)]
-    runs = [{"django": {"two-killed": judge_outage(outage)}} for outage in outages]
+def test_the_table_has_the_times_and_counts_of_an_outage():
+    outage = history(sample("plain", 120, ms=9), killed_workers=3)
+    verdicts = {"django": {"two-killed": judge_outage(outage)}}
 
-    assert list(tabulate(runs)) == [["django", "two killed", "5", "1", "-", "9", "0", "3", "0"]]
+    assert list(tabulate(verdicts)) == [["django", "two killed", "5", "1", "-", "9", "0", 3, 0]]

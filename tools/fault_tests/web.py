@@ -235,7 +235,7 @@ def _run_outages(options: Options, recipes: Sequence[Recipe]) -> Result:
 def show(result: Result) -> None:
     if result.outages:
         print("Times are in milliseconds. The first three are medians of the late pages of an outage.")
-        show_rows([column.upper() for column in OUTAGE_COLUMNS], tabulate([result.outages]))
+        show_rows([column.upper() for column in OUTAGE_COLUMNS], tabulate(result.outages))
     for name, verdict in result.recipes.items():
         print(f"{name}: {verdict.races} logouts raced a save. Latencies are in milliseconds.")
         rows = [(fault, *astuple(figures)) for fault, figures in (verdict.by_fault | {"total": verdict.total}).items()]

@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Literal, Protocol
+from typing import Literal
 
 import msgspec
 from harness.cluster import wait_until
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from fault_tests.browsing.outage_load import Load
 from fault_tests.browsing.outage_verdict import History, Kind, OutageVerdict, judge_outage
 from fault_tests.browsing.recipes import NATIVE_GUIDE, Recipe
-from fault_tests.browsing.stores import NAMES, RECOVERY_SECONDS, Fault, Store, injected
+from fault_tests.browsing.stores import NAMES, RECOVERY_SECONDS, Fault, Nodes, injected
 from fault_tests.browsing.web_servers import count_started_workers, web_server
 from zdynamo.console import WrongUsage, note
 
@@ -39,16 +39,11 @@ MEDIAN_COLUMNS: dict[Kind, str] = {"plain": "Plain", "cache": "Cache", "session"
 COLUMNS = ("Site", "Outage", *MEDIAN_COLUMNS.values(), "Slowest plain", "Recovery", "Killed workers", "Logouts")
 
 
-class ProbedStore(Store, Protocol):
-    def is_writable(self) -> bool:
-        """Return True if a new client can write."""
-
-
 class OutageExperiment(Struct, kw_only=True):
     """All sites share the store and each outage."""
 
     sites: Mapping[str, Recipe]
-    store: ProbedStore
+    store: Nodes
     hosts: Hosts
     folder: Path
     seconds: float
@@ -121,17 +116,9 @@ def _read_cache_options() -> str:
     return next(block for block in blocks if "IGNORE_EXCEPTIONS" in block)
 
 
-def tabulate(runs: Sequence[Verdicts]) -> Iterator[list[str]]:
-    """Yield the rows under `COLUMNS`. A time is that of the slowest run in milliseconds, and a count is a sum."""
-    for site, outages in runs[0].items():
-        for outage in outages:
-            yield [site, outage.replace("-", " "), *_format_runs([run[site][outage] for run in runs])]
-
-
-def _format_runs(runs: Sequence[OutageVerdict]) -> Iterator[str]:
-    for kind in MEDIAN_COLUMNS:
-        yield format_figure(max((run.medians_ms[kind] for run in runs if kind in run.medians_ms), default=None))
-    yield format_figure(max(run.slowest_plain_ms for run in runs))
-    yield format_figure(max(1000 * run.recovery_s for run in runs))
-    yield str(sum(run.killed_workers for run in runs))
-    yield str(sum(run.logouts for run in runs))
+def tabulate(verdicts: Verdicts) -> Iterator[list[object]]:
+    """Yield the rows under `COLUMNS`, with times in milliseconds."""
+    for site, outages in verdicts.items():
+        for outage, verdict in outages.items():
+            times = [*map(verdict.medians_ms.get, MEDIAN_COLUMNS), verdict.slowest_plain_ms, 1000 * verdict.recovery_s]
+            yield [site, outage.replace("-", " "), *map(format_figure, times), verdict.killed_workers, verdict.logouts]
