@@ -14,7 +14,7 @@ Redis, always the primary. Counts are sums over {rounds}. Redis's rows name the 
 RACES = """Half of the logouts race a save. **Django, not Redis, undoes the raced logouts:** its `cache`
 session engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
 DEFAULT_TIMEOUT = """With Sentinel's default of 30 s, one longer kill at {rate} pages per second delayed pages by up to
-{seconds} s."""
+{seconds} s, and {failed} failed. Users give up after 30 s."""
 OUR_SETTINGS = """Latencies count from the scheduled time, and need spare CPU time. zdynamo has its default timeouts and
 linearizable buckets, which fsync on two nodes."""
 REDIS_CLIENTS = """Both Redis clients add custom code to redis-py {redis-py}, time out after 200 ms, and retry errors,
@@ -38,8 +38,9 @@ def render(result: Comparison) -> Iterator[str]:
     header, *rows = result.tabulate_latencies()
     yield format_table(header, rows)
     if result.default_timeout:
-        seconds = format_figure(result.default_timeout.total.max_ms / 1000)
-        yield DEFAULT_TIMEOUT.format(rate=DEFAULT_TIMEOUT_RATE, seconds=seconds)
+        total = result.default_timeout.total
+        seconds = format_figure(total.max_ms / 1000)
+        yield DEFAULT_TIMEOUT.format(rate=DEFAULT_TIMEOUT_RATE, seconds=seconds, failed=total.failed_pages)
     else:
         yield "Sentinel's default of 30 s was not measured."
     yield from _describe_shortfalls(result)
