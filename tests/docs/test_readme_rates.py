@@ -24,8 +24,8 @@ WORKLOADS = {
     "Gets/s, sequential": "get-async:1",
     "Puts/s, 16 connections": "put-connections:16",
     "Gets/s, 16 connections": "get-connections:16",
-    "Puts/s, 64 in flight": "put:64",
-    "Gets/s, 64 in flight": "get:64",
+    "Puts/s, 64 pipelined": "put:64",
+    "Gets/s, 64 pipelined": "get:64",
 }
 
 
@@ -54,6 +54,11 @@ def web_table():
         yield [title, f"{failed:,}", f"{harmed:,}", format_figure(median_ms), format_figure(slowest_ms)]
 
 
+def pauses_ms():
+    rows = saved_result("availability").results
+    return {row.system: format_figure(row.p999_ms) for row in rows if row.fault == "pause"}
+
+
 def performance_table():
     comparison = saved_result("peers")
     etcd = f"etcd {comparison.versions[peers.ETCD]}, linearizable"
@@ -67,8 +72,7 @@ def performance_table():
             comparison.find(label, peers.REDIS_FSYNC),
         ]
         yield [title, *(format_figure(median(row.rates)) for row in rows)]
-    faults = saved_result("availability").results
-    paused = {row.system: format_figure(row.p999_ms) for row in faults if row.fault == "pause"}
+    paused = pauses_ms()
     leader = f"{paused['etcd-leader']} or {paused['etcd-tuned']}"
     yield ["p99.9 during a freeze, ms", paused["ordinary"], paused["linearizable"], leader, "unmeasured"]
 
@@ -79,3 +83,4 @@ def test_the_web_figures_equal_the_saved_results():
 
 def test_the_rates_and_pauses_equal_the_saved_results():
     assert table_under("Performance") == list(performance_table())
+    assert f"A frozen follower cost {pauses_ms()['etcd-follower']} ms." in README.read_text()
