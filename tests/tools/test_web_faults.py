@@ -4,16 +4,20 @@ from threading import Thread
 from wsgiref.simple_server import make_server
 
 import pytest
+import redis
 from benchmarks.failures import web_sessions
-from benchmarks.redis_gateway.servers import find_program
+from benchmarks.redis_gateway.servers import NO_PERSISTENCE, find_program, running_redis
 from benchmarks.sections.web import render
+from benchmarks.web.redis_clients import SERVICE, WaitingConnection
 from fault_tests import web
 from fault_tests.browsing.recipes import SECTIONS, read_recipe
 from fault_tests.browsing.users import Timeline, User
 from fault_tests.browsing.verdict import Page, judge
+from harness.cluster import wait_until
 from support.hosts import needs_hosts
 
 from zdynamo.console import WrongUsage
+from zdynamo.devtools.local_cluster import HOST
 
 
 @pytest.fixture
@@ -78,6 +82,41 @@ def test_the_redis_client_that_waits_loses_nothing_in_a_planned_restart():
 
     assert "restart" in verdict.by_fault and verdict.races > 0
     assert [problem for problem in verdict.problems if "raced" not in problem] == []
+
+
+class FailoverAfterTwoWaits:
+    """A sentinel that begins a failover once a client has waited twice for a replica."""
+
+    def __init__(self, port):
+        self.port = port
+        self.primary = redis.Redis(HOST, port)
+
+    def discover_master(self, service):
+        waits = self.primary.info("commandstats").get("cmdstat_wait", {"calls": 0})["calls"]
+        if waits >= 2:
+            raise redis.ConnectionError("a failover has begun")
+        return HOST, self.port
+
+
+@pytest.mark.release
+def test_the_redis_client_that_waits_does_not_confirm_a_repeated_delete_that_no_replica_has():
+    program = find_program("redis-server")
+    with (
+        running_redis(program, (*NO_PERSISTENCE, "--repl-diskless-sync-delay", "0")) as primary,
+        running_redis(program, (*NO_PERSISTENCE, "--replicaof", HOST, str(primary.port))) as replica,
+    ):
+        sentinel = FailoverAfterTwoWaits(primary.port)
+        sentinel.primary.set("session", "ada")
+        wait_until(lambda: sentinel.primary.info().get("slave0", {}).get("state") == "online")
+        pool = redis.SentinelConnectionPool(SERVICE, sentinel, connection_class=WaitingConnection)
+        replica.process.suspend()
+        try:
+            sentinel.primary.delete("session")  # The first attempt.
+
+            with pytest.raises(redis.ConnectionError, match="a failover has begun"):
+                redis.Redis(connection_pool=pool).delete("session")
+        finally:
+            replica.process.resume()
 
 
 def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls():

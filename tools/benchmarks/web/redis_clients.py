@@ -79,7 +79,12 @@ class WaitingConnection(RediscoveringConnection):
     def read_response(self, *args: Any, **kwargs: Any) -> Any:
         response = super().read_response(*args, **kwargs)
         self._check_primary()
-        while self._needs_replica:  # WAIT applies only to the writes of its own connection.
+        # WAIT applies only to the changes of its own connection. A retry that changes nothing must still wait for its
+        # first attempt, so it makes a change that is replicated after that attempt.
+        if self._needs_replica and not response:
+            super().send_command("SET", "barrier", "")
+            super().read_response()
+        while self._needs_replica:
             super().send_command("WAIT", 1, WAIT_MS)
             self._needs_replica = super().read_response() == 0
             self._check_primary()
