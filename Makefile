@@ -79,7 +79,7 @@ lint: $(INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 
-# Rewrite the results in docs/reference/benchmarks.md, in about an hour on an idle machine. Example: make bench ARGS='--only peers'
+# Rewrite the results in docs/reference/benchmarks.md, in up to an hour on an idle machine. Example: make bench ARGS='--only peers'
 bench: $(INSTALLED)
 	$(BIN)/python tools/bench.py report $(ARGS)
 

@@ -3,7 +3,7 @@
 
 Run a benchmark. Use an otherwise idle machine.
 
-  report        measure the results on the benchmarks page, which takes about an hour (make bench)
+  report        measure the results on the benchmarks page, which takes up to an hour (make bench)
   throughput    puts and gets compared with bare pyzmq (zdynamo bench --ceiling)
   ceiling       bare pyzmq alone
   batch         get_many and put_many compared with single-key calls

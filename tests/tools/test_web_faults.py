@@ -137,4 +137,4 @@ def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls(
     assert "| zdynamo | 2 (1 to 900) | 2 (1 to 900) |\n" in text
     assert "31 s, and 0 failed." in text
     assert '"Redis" lacks 3 of the rounds' in text
-    assert "missed its p99.9 target of 300 ms in 1 of the rounds" in text
+    assert "missed its p99.9 target of 300 ms in 1 of 3 rounds" in text

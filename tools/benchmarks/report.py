@@ -1,6 +1,6 @@
 """Measure the results on the benchmarks page, and rewrite docs/reference/benchmarks.md (`make bench`).
 
-A whole run takes about an hour on an otherwise idle machine. It needs root, etcd 3.5 or later, Redis and PostgreSQL.
+A whole run takes up to an hour on an otherwise idle machine. It needs root, etcd 3.5 or later, Redis and PostgreSQL.
 Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is finally rendered from that
 file. A section that cannot be measured keeps its saved result, and the run continues with the next.
 

@@ -1,6 +1,6 @@
 """Compare the put and get throughput of three nodes with bare pyzmq (`tools/bench.py ceiling`) in alternating rounds.
 
-`make bench` includes this comparison. Use an otherwise idle machine.
+Use an otherwise idle machine.
 
     tools/bench.py throughput
     tools/bench.py throughput --in-flight 64 256 --seconds 5 --json

@@ -55,4 +55,4 @@ def _describe_shortfalls(result: Comparison) -> Iterator[str]:
         if missing := result.rounds - len(runs):
             yield f'"{setup}" lacks {missing} of the rounds, because a server failed to start or recover.'
     if slow := sum(run.total.p999_ms >= DEFAULTS.p999_ms for run in result.runs[OURS]):
-        yield f"zdynamo missed its p99.9 target of {DEFAULTS.p999_ms:g} ms in {slow} of the rounds."
+        yield f"zdynamo missed its p99.9 target of {DEFAULTS.p999_ms:g} ms in {slow} of {result.rounds} rounds."
