@@ -44,7 +44,7 @@ def table_under(heading):
 
 def web_table():
     runs = saved_result("web").runs
-    yield ["Store (Sentinel's timeout)", "Failed pages", "Wrong logouts, lost saves", "Median, ms", "Slowest, ms"]
+    yield ["Store (Sentinel's timeout)", "Failed pages", "Wrong logouts and lost saves", "Median, ms", "Slowest, ms"]
     for title, setup in WEB_SETUPS.items():
         totals = [run.total for run in runs[setup]]
         failed = sum(total.failed_pages for total in totals)
