@@ -1,8 +1,11 @@
 """The recorder of a sequential run counts its calls, and explains a violation with the calls of its key."""
 
 from collections import Counter
+from functools import partial
 
+import pytest
 from support.nodes import get, put
+from support.scenarios import cluster
 
 from zdynamo.protocol.client import Done
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -46,6 +49,20 @@ def test_only_successful_writes_retries_of_clients_and_forwarded_writes_count_as
 
     expected = {"writes": 1, "write retries": 1, "write retries of Put": 1, "writes forwarded": 2}
     assert (+result.coverage, result.latencies_ms) == (expected, {20: 4})
+
+
+@pytest.mark.parametrize(("stored_attempt", "retried"), [(1, set()), (2, {KEY})])
+def test_a_forwarded_write_counts_as_retried_if_a_retry_is_stored_without_being_sent(stored_attempt, retried):
+    simulation = cluster(1, "abc", partitions=2)
+    recorder = Recorder(simulation, empty_result(), traced=None)
+    simulation.disks["a"].store.watch = partial(recorder.on_commit, "a")
+    recorder.on_attempt("a", "b", put(1, KEY[1]))
+    responses = []
+
+    simulation.request("a", put(1, KEY[1], attempt=stored_attempt, confirms_retries=True), responses.append)
+    simulation.run_until(lambda: responses)
+
+    assert (type(responses[0]), recorder.retried) == (Done, retried)
 
 
 def test_the_trace_shows_only_the_events_of_the_traced_key():

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from zdynamo.client.api.update import Steps
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.receipts import DATE_BYTES
-from zdynamo.core.records.record import Sibling, decode_record
+from zdynamo.core.records.record import Sibling, decode_record, receipts_in
 from zdynamo.errors import RequestError, SiblingsFound
 from zdynamo.protocol.client import DataRequest, Get
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -29,7 +29,8 @@ class Recorder:
         self._traced_requests: set[bytes] = set()
         self._calls: defaultdict[Key, list[str]] = defaultdict(list)
         self.lines: list[Line] = []
-        self.retried: set[Key] = set()  # The keys with a write that a client or node has sent again.
+        self.retried: set[Key] = set()  # The keys with a write that a client or node has retried.
+        self._forwarded: dict[bytes, DataRequest] = {}  # The latest forwarded request, by storage key.
         self._result = result
         self.coverage = result.coverage
         self.coverage.update({"keys retired": 0, "write retries": 0})
@@ -77,6 +78,7 @@ class Recorder:
             self.retried.add((request.bucket, request.key))
         if sender in self._simulation.nodes:
             self.coverage["writes forwarded"] += not isinstance(request, Get)
+            self._forwarded[self._simulation.storage_key(request.bucket, request.key)] = request
         elif attempt > 1:
             self.coverage["write retries"] += 1
             self.coverage[f"write retries of {type(request).__name__}"] += 1
@@ -96,6 +98,7 @@ class Recorder:
             self._trace(f"    {sender} sends {type(message).__name__} to {target}")
 
     def on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
+        self._find_local_retries(staged)
         if self._traced is None:
             return
         stored_key = self._simulation.storage_key(*self._traced)
@@ -104,6 +107,13 @@ class Recorder:
             self._trace(f"  {name} stores {format_record(record)}; from {', '.join(map(_origin, record.siblings))}")
         elif stored_key in staged:
             self._trace(f"  {name} stores no record")
+
+    def _find_local_retries(self, staged: dict[bytes, bytes | None]) -> None:
+        """Record the forwarded writes that their sender has retried itself. Only a receipt shows such a retry."""
+        for stored_key, stored in staged.items():
+            write = self._forwarded.get(stored_key)
+            if write and stored and write.request in receipts_in(decode_record(stored[BIRTH_BYTES:]).siblings):
+                self.retried.add((write.bucket, write.key))
 
     def _trace(self, line: str) -> None:
         self.lines.append((self._simulation.time_ms, line))
