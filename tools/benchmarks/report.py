@@ -56,8 +56,7 @@ class Report(CheckedResult):
 
 def run(options: Options) -> Report:
     names = [] if options.render else options.only
-    for name in names:
-        _check_usage(name, options)
+    _check_usage(names, options)
     path = options.folder / SAVED
     report = _read(path) if path.exists() or options.render else Report()
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -86,12 +85,12 @@ def tool_options(name: str, options: Options) -> Any:
     return tool.Options(**values)
 
 
-def _check_usage(name: str, options: Options) -> None:
+def _check_usage(names: Sequence[str], options: Options) -> None:
     """Raise WrongUsage if a section does not exist, or lacks a program."""
-    if name not in SECTIONS:
+    if unknown := [name for name in names if name not in SECTIONS]:
         remedy = f"choose from {', '.join(SECTIONS)}, or run tools/bench.py --help to list the other benchmarks"
-        raise WrongUsage(f"the report has no section {name!r}: {remedy}")
-    accepted = SECTIONS[name].tool.Options.__struct_fields__
+        raise WrongUsage(f"the report has no section {unknown[0]!r}: {remedy}")
+    accepted = {option for name in names for option in SECTIONS[name].tool.Options.__struct_fields__}
     if "redis" in accepted:
         find_program(options.redis)
     if "etcd" in accepted:
