@@ -1,6 +1,7 @@
 """The start, restart and stop of a sidecar, in virtual time and without a process."""
 
 import errno
+import select
 import signal
 import socket
 import subprocess
@@ -88,6 +89,50 @@ def test_a_sidecar_runs_until_a_termination_signal_and_is_killed_if_it_ignores_s
     assert (arriving, process.signals) == ([], [signal.SIGTERM, signal.SIGKILL])
     assert process.options["pass_fds"] == (7, 8)
     assert (process.options["env"]["INHERITED"], process.options["env"]["ADDED"]) == ("1", "2")
+
+
+class CrashingProcess(StuckProcess):
+    """Exits, and sends SIGCHLD, just after its start or after it has been polled `polls` times."""
+
+    returncode = None
+
+    def __init__(self, sender, *, polls):
+        super().__init__()
+        self._sender = sender
+        self._polls = polls
+
+    def __call__(self, arguments, **options):
+        self.poll()
+        return self
+
+    def poll(self):
+        returncode = self.returncode
+        if self._polls == 0:
+            self.returncode = 1
+            self._sender.send(bytes([signal.SIGCHLD]))
+        self._polls -= 1
+        return returncode
+
+
+@pytest.mark.parametrize("polls", [0, 1, 2])
+def test_a_sidecar_that_exits_between_two_waits_is_restarted(monkeypatch, polls):
+    wake, sender = socket.socketpair()
+    wake.setblocking(False)
+    process = CrashingProcess(sender, polls=polls)
+    monkeypatch.setattr("subprocess.Popen", process)
+    timeouts_s = []
+
+    def wait(within_s):
+        readable, _, _ = select.select([wake], [], [], 0)
+        if process.returncode and not readable:
+            timeouts_s.append(within_s)
+            sender.send(bytes([signal.SIGTERM]))
+
+    with wake, sender:
+        supervise([Supervisor("http", Program(["sidecar"], ()), LISTENING, Log("a"))], wake, wait)
+
+    (timeout_s,) = timeouts_s
+    assert timeout_s is not None, "no restart is scheduled"
 
 
 def test_a_failed_start_is_retried_only_when_it_is_due(monkeypatch):

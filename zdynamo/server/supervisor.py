@@ -119,10 +119,11 @@ def supervise(supervisors: Sequence[Supervisor], wake: socket.socket, wait: Call
     for supervisor in supervisors:
         supervisor.start()
     while not received_termination(wake):
-        due_s = min((each.due_s for each in supervisors if each.due_s is not None), default=None)
-        wait(None if due_s is None else max(0.0, due_s - time.monotonic()))
+        # The check above consumes SIGCHLD, so a wait before these polls could miss an exit forever.
         for supervisor in supervisors:
             supervisor.poll()
+        due_s = min((each.due_s for each in supervisors if each.due_s is not None), default=None)
+        wait(None if due_s is None else max(0.0, due_s - time.monotonic()))
     for supervisor in supervisors:
         supervisor.stop()
 
