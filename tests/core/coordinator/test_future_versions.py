@@ -1,0 +1,63 @@
+"""Under last-write-wins, a write replaces a version that its read has missed and a wrong clock has dated ahead."""
+
+import pytest
+from support.nodes import WALL_MS, LoneNode, delete, get, put, responses, touch, view
+
+from zdynamo.core.events import Send
+from zdynamo.protocol.client import KEEP_TTL, Absent
+from zdynamo.protocol.cluster import Bucket
+
+HOUR_MS = 3_600_000
+OTHER_CLIENT = 1 << 64
+BUCKETS = (Bucket("lww", conflict="lww"),)
+
+
+def owners():
+    """Return three owners, of which the last has a clock that is half an hour ahead."""
+    a, b, c = (LoneNode(view(me=name, others="abc".replace(name, "")), buckets=BUCKETS) for name in "abc")
+    c.wall_ms += HOUR_MS // 2
+    c.monotonic_ms += HOUR_MS // 2  # The node would ignore a step of its wall clock alone.
+    return a, b, c
+
+
+def exchange(coordinator, effects, replica):
+    """Deliver the coordinator's message to one replica, and return the effects of its response."""
+    (message,) = [each.message for each in effects if type(each) is Send and each.to == replica.view.me.id]
+    (response,) = replica.receive(coordinator.view.me.id, message)
+    return coordinator.receive(replica.view.me.id, response.message)
+
+
+def finish(coordinator, effects, replica):
+    """Return the response to a request whose coordinator reaches only one replica."""
+    while not responses(effects):
+        effects = exchange(coordinator, effects, replica)
+    return responses(effects)[0]
+
+
+def call(coordinator, request, replica):
+    return finish(coordinator, coordinator.submit(request), replica)
+
+
+@pytest.mark.parametrize("has_value", [True, False], ids=["value", "tombstone"])
+def test_a_delete_returns_whether_it_has_removed_a_future_value(has_value):
+    a, b, c = owners()
+    after_read = exchange(a, a.submit(delete(1, bucket="lww")), b)
+    write = put if has_value else delete
+    call(c, write(OTHER_CLIENT, bucket="lww"), b)
+
+    done = finish(a, after_read, b)
+
+    assert type(call(a, get(2, bucket="lww"), b)) is Absent
+    assert done.changed == has_value
+
+
+def test_a_put_that_adopts_an_extended_ttl_replaces_a_future_value():
+    a, b, c = owners()
+    call(a, put(1, bucket="lww", value=b"first", ttl_ms=HOUR_MS), b)
+    b.submit(touch(2, bucket="lww", ttl_ms=3 * HOUR_MS, r=1, w=1))
+    exchange(c, c.submit(put(OTHER_CLIENT, bucket="lww", value=b"future", w=1)), b)
+
+    call(a, put(3, bucket="lww", value=b"last", ttl_ms=KEEP_TTL, r=1), b)
+
+    found = call(a, get(4, bucket="lww"), b)
+    assert [(each.value, each.expires_ms) for each in found.siblings] == [(b"last", WALL_MS + 3 * HOUR_MS)]
