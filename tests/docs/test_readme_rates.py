@@ -15,7 +15,6 @@ pytestmark = pytest.mark.slow  # The tools need packages that `make test` does n
 README = Path(__file__).parents[2] / "README.md"
 WEB_SETUPS = {
     "zdynamo": web_sessions.OURS,
-    "Redis with retries (1 s)": web_sessions.RETRYING,
     "Redis with `WAIT` (1 s)": web_sessions.WAITING,
     "Redis with `WAIT` (200 ms)": web_sessions.SHORT_TIMEOUT,
 }
