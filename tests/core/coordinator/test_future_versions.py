@@ -20,10 +20,14 @@ def owners():
     return a, b, c
 
 
+def message_to(replica, effects):
+    (message,) = [each.message for each in effects if type(each) is Send and each.to == replica.view.me.id]
+    return message
+
+
 def exchange(coordinator, effects, replica):
     """Deliver the coordinator's message to one replica, and return the effects of its response."""
-    (message,) = [each.message for each in effects if type(each) is Send and each.to == replica.view.me.id]
-    (response,) = replica.receive(coordinator.view.me.id, message)
+    (response,) = replica.receive(coordinator.view.me.id, message_to(replica, effects))
     return coordinator.receive(replica.view.me.id, response.message)
 
 
@@ -61,3 +65,25 @@ def test_a_put_that_adopts_an_extended_ttl_replaces_a_future_value():
 
     found = call(a, get(4, bucket="lww"), b)
     assert [(each.value, each.expires_ms) for each in found.siblings] == [(b"last", WALL_MS + 3 * HOUR_MS)]
+
+
+def test_a_delete_returns_false_if_a_future_value_has_replaced_its_tombstone():
+    a, b, c = owners()
+    after_read = exchange(a, a.submit(delete(1, bucket="lww")), b)
+    c.receive("a", message_to(c, after_read))  # Its acknowledgement is delayed.
+    call(c, put(OTHER_CLIENT, bucket="lww", value=b"future"), b)
+
+    done = finish(a, after_read, b)
+
+    assert [each.value for each in call(a, get(2, bucket="lww"), b).siblings] == [b"future"]
+    assert not done.changed
+
+
+def test_only_one_of_two_deletes_on_a_coordinator_removes_a_future_value():
+    a, b, c = owners()
+    after_reads = [exchange(a, a.submit(delete(client * OTHER_CLIENT, bucket="lww")), b) for client in (2, 3)]
+    call(c, put(OTHER_CLIENT, bucket="lww"), b)
+
+    results = [finish(a, after_read, b).changed for after_read in after_reads]
+
+    assert sorted(results) == [False, True]
