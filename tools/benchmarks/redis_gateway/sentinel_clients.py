@@ -139,11 +139,16 @@ def measure(servers: Servers, hosts: Hosts, fault: Fault, seconds: float) -> Fig
         )
         writes = {library: writer.acknowledged() for library, writer in writers.items()}
     keys = [key for each in writes.values() for key in each]
-    host, port = servers.named_master(1) or victim
-    with RedisConnection(port, host=host) as master:
-        lost = sum(not master.call("EXISTS", key) for key in keys)
+    lost = count_lost(keys, servers.named_master(1) or victim)
     gaps_ms = {library: _longest_gap_ms(each, failed_at_s) for library, each in writes.items()}
     return Figures(gaps_ms, len(keys), lost, failed=sum(map(count_failed, writes.values())))
+
+
+def count_lost(keys: list[str], server: Address) -> int:
+    """Return how many of the acknowledged keys the server lacks."""
+    host, port = server
+    with RedisConnection(port, host=host) as connection:
+        return sum(not connection.call("EXISTS", key) for key in keys)
 
 
 def _longest_gap_ms(writes: dict[str, float], after_s: float) -> int:
