@@ -53,6 +53,15 @@ def test_a_new_member_is_a_fallback_once_the_layout_includes_it(is_in_layout, ex
     assert [coordinators(simulation, each) for each in ("write", "read")] == [expected] * 2
 
 
+@pytest.mark.parametrize(("leaving", "expected"), [("a", True), ("d", False)])
+def test_a_leaving_member_counts_only_as_an_owner(leaving, expected):
+    simulation = cluster(names=tuple("abcd"))
+
+    simulation.network.cut |= between("ad", "bc")
+
+    assert has_quorum(simulation, "a", OWNERS, "write", leaving={leaving}) == expected
+
+
 def test_a_bridge_that_is_no_owner_can_read_but_not_propose():
     simulation = cluster(names=tuple("abcd"))
 

@@ -170,9 +170,8 @@ class AvailabilityPhase:
         partition = partition_of(probe.bucket.encode(), probe.key, simulation.partitions)
         owners = cluster_invariants.owners_by_partition(simulation)[partition]
         reached = filter(client.reaches, sorted(simulation.nodes))
-        coordinators = [
-            name for name in reached if has_quorum(simulation, name, owners, probe.quorum, without=self._without_data)
-        ]
+        can_serve = partial(has_quorum, simulation, without=self._without_data, leaving=self._faults.leaving)
+        coordinators = [name for name in reached if can_serve(name, owners, probe.quorum)]
         if simulation.time_ms < self._restarting_until_ms:  # [exemption: power-returns]
             coordinators = []
         if coordinators:

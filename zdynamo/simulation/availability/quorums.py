@@ -17,10 +17,11 @@ def has_quorum(
     quorum: Quorum,
     *,
     without: Set[str] = frozenset(),
+    leaving: Set[str] = frozenset(),
 ) -> bool:
     """Return True if a node can reach the replicas that a call on a partition with these owners needs.
 
-    The nodes in `without` do not count.
+    The nodes in `without` do not count, and those in `leaving` count only as owners.
     """
     responsive = _responsive(simulation) - without  # [exemption: slow-quorum]
 
@@ -29,7 +30,8 @@ def has_quorum(
 
     limits, reached = simulation.limits, reached_by(coordinator)
     reached_owners = reached.intersection(owners)
-    replicas = reached & _layout_members(simulation, coordinator)  # [exemption: new-member]
+    replicas = reached & _layout_members(simulation, coordinator)  # [exemption: changing-member]
+    replicas -= leaving - reached_owners
     if counts_machines(simulation, coordinator):  # Each machine without a reachable owner provides one fallback.
         other_machines = set(map(simulation.machine_of, replicas)) - set(map(simulation.machine_of, reached_owners))
         replicas = reached_owners | other_machines
