@@ -5,9 +5,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from zdynamo.core.membership.events import SavedMembership
 from zdynamo.errors import ConfigError, StoreDamaged
+from zdynamo.protocol.cluster import Addresses, MemberRecord
 from zdynamo.server.data_directory import DataDirectory, in_use
 from zdynamo.storage.memory import MemoryStore
+
+ORIGINAL = MemberRecord("me", 1, "db3", 4, "", 0, Addresses("db3:7400", "", "", ""), "", 1)
 
 
 def test_a_directory_has_one_user_at_a_time(tmp_path):
@@ -19,6 +23,22 @@ def test_a_directory_has_one_user_at_a_time(tmp_path):
             DataDirectory(tmp_path)
 
     assert not in_use(tmp_path)
+
+
+def test_a_copy_stays_refused_until_it_has_run_under_an_earlier_release(tmp_path):
+    (tmp_path / "store").mkdir()
+
+    with closing(DataDirectory(tmp_path)) as directory:
+        with pytest.raises(ConfigError, match=r"is running at db3:7400: .* delete .*/store/COPY-4$"):
+            directory.refuse_copy(SavedMembership(generation=4), lambda: ORIGINAL)
+        with pytest.raises(ConfigError, match=r"was running at an earlier start: .* delete .*/store/COPY-4$"):
+            directory.refuse_copy(SavedMembership(generation=4), lambda: None)
+        directory.refuse_copy(SavedMembership(generation=5), lambda: None)
+
+
+def test_a_copy_is_refused_even_if_it_cannot_be_marked(tmp_path):
+    with closing(DataDirectory(tmp_path)) as directory, pytest.raises(ConfigError, match="is running at db3:7400"):
+        directory.refuse_copy(SavedMembership(), lambda: ORIGINAL)
 
 
 def test_a_new_directory_is_closed_to_other_users(tmp_path):

@@ -4,13 +4,16 @@ DATA/lock              Held while a process uses the directory.
 DATA/membership.json   Identity, member table and layout. Replaced atomically.
 DATA/store/            The files of the storage engine.
 DATA/store/FORMAT      From format 3 on. Identifies the format if membership.json is lost or replaced by an older copy.
+DATA/store/COPY-N      Marks a copy of a running node's directory, which must not start from generation N.
 DATA/restoring/        Exists from the start of a restore until it succeeds, or a node starts with its previous data.
 DATA/rollback-0.1/     The directory as release 0.1 left it. Deleted when the upgrade is finalized.
 """
 
+import os
 import shutil
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
@@ -25,6 +28,7 @@ from zdynamo.compat.membership_file import decode_membership, encode_membership,
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.store import Store
 from zdynamo.errors import CheckpointFailed, ConfigError, StoreDamaged, StoreFailed
+from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.protocol.levels import OLDEST_LEVEL
 from zdynamo.server.log import Log
 from zdynamo.system.durable import create_directory, sync_path, write_atomically
@@ -115,6 +119,24 @@ class DataDirectory:
             if number == store_format and saved.cluster and level > saved.level.prepared:
                 return replace(saved, level=replace(saved.level, prepared=level))
         return saved
+
+    def refuse_copy(self, saved: SavedMembership, find_duplicate: Callable[[], MemberRecord | None]) -> None:
+        """Raise ConfigError if another process runs with this directory's ID, or did so at an earlier attempt.
+
+        The marker keeps a copy from taking over while its original restarts. It lapses if a restore replaces the store,
+        or if an earlier release runs on the directory.
+        """
+        marker = self.path / "store" / f"COPY-{saved.generation}"
+        remedy = (
+            "to add a node, use an empty data directory; "
+            f"to use this directory instead, stop the other node for good and delete {marker}"
+        )
+        if os.path.exists(marker):  # Unlike `Path.exists`, this leaves an unreadable store for its own error message.
+            raise ConfigError(f"another node with this ID was running at an earlier start: {remedy}")
+        if other := find_duplicate():
+            with suppress(OSError):  # The next start then searches again.
+                write_atomically(marker, b"")
+            raise ConfigError(f"another node with this ID is running at {other.addresses.client}: {remedy}")
 
     def prepare(self, saved: SavedMembership, store: Store, log: Log) -> None:
         """Protect the opened store, check that it belongs with the loaded membership, and migrate both if necessary.

@@ -32,6 +32,7 @@ from zdynamo.server.data_directory import DataDirectory, Directory, MemoryDirect
 from zdynamo.server.log import Log
 from zdynamo.server.net.client_links import CLIENT_SOCKET, REQUEST_OVERHEAD_BYTES
 from zdynamo.server.net.connection_limit import ConnectionLimit, connection_limits
+from zdynamo.server.net.duplicates import DuplicateSearch
 from zdynamo.server.net.loopback import loopback_problem
 from zdynamo.server.net.peer_health import ask_peers, other_owners
 from zdynamo.server.net.sockets import KEY_RETRY_MS, bind, external_socket, local_ip_address
@@ -205,6 +206,9 @@ class Server:
         directory = self._directory or (MemoryDirectory() if storage.engine == "memory" else DataDirectory(path))
         self._cleanup.callback(directory.close)
         saved = directory.load()
+        if saved.cluster and isinstance(directory, DataDirectory):
+            seeds = self._config.cluster.seeds
+            directory.refuse_copy(saved, lambda: DuplicateSearch(saved, self._keys).run(seeds, self.addresses.client))
         log = self._create_log(self._name)
         store = self._store or open_store(
             storage,

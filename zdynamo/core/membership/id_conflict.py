@@ -1,5 +1,8 @@
 """Detects a second process that runs on a copy of this node's data directory.
 
+A copy normally exits before it announces itself (`server/net/duplicates.py`). This module handles the others, such as
+a copy that starts together with its original, or during a network partition.
+
 Neither copy has replaced the other (see `protocol/cluster.py`), so the process with the shorter uptime stops. Uptimes
 come from monotonic clocks, because a machine that starts from an old image often has a wrong wall clock. A process
 stops only after the other one has responded directly, never because of gossip alone.
