@@ -98,6 +98,11 @@ def test_the_backup_unit_writes_to_a_writable_directory() -> None:
 
     assert str(parsed.params["folder"]) == parser["Service"]["ReadWritePaths"].removeprefix("-")
     assert parser["Service"]["ExecStartPre"].endswith(f" {parsed.params['folder']}")
+    assert parser["Unit"]["RequiresMountsFor"] == str(parsed.params["folder"])
+
+
+def test_an_oom_kill_of_a_sidecar_does_not_stop_the_unit(unit):
+    assert unit["Service"]["OOMPolicy"] == instance("db1", 7400)["Service"]["OOMPolicy"] == "continue"
 
 
 def test_the_unit_does_not_restart_a_node_with_invalid_settings(unit):
