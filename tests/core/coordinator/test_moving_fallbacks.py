@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import PARTITIONS, LoneNode, get, layout_changing, on_hosts, put, responses, sent, view
 
+from zdynamo.core.events import PeerUnreachable
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Done, Found, QuorumNotMet
@@ -11,9 +12,7 @@ from zdynamo.protocol.cluster import LayoutMember
 from zdynamo.protocol.levels import HINT_BATCHES_LEVEL, FeatureLevel
 from zdynamo.protocol.peer import (
     FetchReplica,
-    FetchReplicas,
     ReplicaFetched,
-    ReplicasAgreed,
     ReplicaStored,
     StoreHint,
     StoreHints,
@@ -54,6 +53,17 @@ def test_a_put_succeeds_on_any_two_nodes_and_leaves_hints(step, coordinator, rep
     assert set(other.node.replica.hints.targets_of(hint.key)) == set(down)
 
 
+def test_a_put_does_not_wait_until_disconnected_owners_are_marked_down():
+    node = moving_node(down="")
+    for owner in "bc":
+        node.step(PeerUnreachable(owner, full=False))
+
+    hint = dict(sent(node.submit(put()), StoreHint))["d"]
+
+    assert hint.targets == ("b", "c")
+    assert outcomes(node.receive("d", ReplicaStored(hint.request))) == [Done]
+
+
 @pytest.mark.parametrize("options", [{"down": "c"}, {"names": "abcde"}], ids=["second owner", "fallback"])
 def test_a_new_owner_does_not_count_for_the_old_set_if_another_node_can(options):
     node = moving_node(**options)
@@ -75,34 +85,13 @@ def test_two_nodes_of_one_machine_are_no_quorum(call):
     assert outcomes(node.submit(call)) == [QuorumNotMet]
 
 
-@pytest.mark.parametrize(("is_stored", "outcome"), [(True, Found), (False, QuorumNotMet)])
-@pytest.mark.parametrize("has_copied", [False, True])
-def test_a_new_owner_completes_a_get_but_proves_no_absence(is_stored, outcome, has_copied):
-    node = moving_node()
-    if is_stored:
-        node.submit(put(w=1))
-    ((_, fetch),) = sent(node.submit(get(2)), FetchReplica)
-    record = node.record(fetch.key) if has_copied else b""
-
-    effects = node.receive("d", ReplicaFetched(fetch.request, settled=has_copied, round=0, record=record))
-
-    assert outcomes(effects) == [outcome]
-
-
-def test_a_new_owner_that_agrees_with_a_batch_proves_no_absence():
-    node = moving_node()
-    node.submit(put(1, b"stored", w=1))
-    ((_, batch),) = sent(node.submit(get(2, b"stored"), get(3, b"absent")), FetchReplicas)
-
-    assert outcomes(node.receive("d", ReplicasAgreed(batch.request))) == [Found, QuorumNotMet]
-
-
-def test_a_get_does_not_wait_for_a_new_owner_if_its_coordinator_is_a_fallback():
-    owner = moving_node(names="abcde")
+@pytest.mark.parametrize("names", ["abcd", "abcde"], ids=["new owner", "fallback"])
+def test_a_node_that_serves_no_reads_completes_a_get_as_the_last_fallback(names):
+    owner = moving_node(names=names)
     owner.submit(put(w=1))
-    node = moving_node("e", names="abcde")
+    node = moving_node(names[-1], names=names)
     fetch = dict(sent(node.submit(get(2)), FetchReplica))["a"]
-    ((_, fetched),) = sent(owner.receive("e", fetch), ReplicaFetched)
+    ((_, fetched),) = sent(owner.receive(names[-1], fetch), ReplicaFetched)
 
     assert outcomes(node.receive("a", fetched)) == [Found]
 

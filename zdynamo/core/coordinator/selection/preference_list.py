@@ -8,9 +8,6 @@ Fallbacks skip the machines that have another copy (paper 4.3). One on the machi
 that the copies are still on different machines after the hints are delivered.
 
 In a cluster with zones, each fallback is taken from the zone that has the fewest copies.
-
-A moving partition has two replica sets. If its fallbacks are too few, a node in only one set is a *moving fallback* of
-the other. Otherwise a rebalance would take away the fallback that this node was before it, or will be after it.
 """
 
 from collections import Counter
@@ -93,14 +90,6 @@ class PreferenceList(Component):
             holders = (placement.me, *reachable) if placement.me in owners else reachable
             fallbacks = _spread(fallbacks, missing, holders, placement)
         return reachable if fallbacks else up, tuple(fallbacks[:missing])
-
-    def moving_fallbacks(self, partition: int, nodes: set[NodeId]) -> list[NodeId]:
-        """Return those of `nodes` that are in only one replica set, and share no machine with another of `nodes`."""
-        placement = self._placement
-        if len(placement.writers[partition]) <= placement.view.constants.n:  # No node replaces another.
-            return []
-        in_one_set = set(placement.readers[partition]) ^ set(placement.changing[partition])
-        return sorted(node for node in nodes & in_one_set if not placement.machines.is_colocated(node, nodes - {node}))
 
     def next_fallback(
         self, key: bytes, chosen: Container[NodeId], occupants: Iterable[NodeId], holders: Sequence[NodeId] = ()
