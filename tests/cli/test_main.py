@@ -438,4 +438,4 @@ def test_the_repository_has_no_other_entry_point() -> None:
 
     done = subprocess.run([installed, "--version"], capture_output=True, text=True, check=False)
 
-    assert re.fullmatch(r"zdynamo \d+\.\d+\.\d+\n", done.stdout)
+    assert re.fullmatch(r"zdynamo \d+\.\d+\.\d+(\.dev0)?\n", done.stdout)

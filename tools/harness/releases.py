@@ -21,6 +21,7 @@ COMMITS = {
     "0.7": "625ac0e",
     "0.8": "31040b1",
     "0.9": "07ea2af",
+    "0.10": "ac02774",
 }
 PREVIOUS = list(COMMITS)[-1]  # The release before the version of this checkout.
 CACHE_VARIABLE = "TEST_ZDYNAMO_RELEASES"  # Nodes refuse unknown variables that start with ZDYNAMO_.
