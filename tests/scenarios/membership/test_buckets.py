@@ -369,7 +369,7 @@ def test_another_node_completes_a_creation_when_its_creator_abandons_it() -> Non
 def test_a_creation_without_all_reports_is_cancelled() -> None:
     simulation = cluster()
     responses = start_creating(simulation, cut_off="c")
-    simulation.run(100)
+    simulation.run(200)  # b is asked again if it did not have the new layout yet.
     assert any(
         "'locks' is being created" in notice and "no report from c" in notice for notice in notices(simulation, "a")
     )

@@ -257,8 +257,10 @@ class BucketChanges(Service):
                 # Versions must rise even if a dropped bucket with another grouping had the keys in other partitions.
                 entry = replace(entry, earlier_term=max(report.highest_term for report in survey.reports.values()))
             return Edit(replace(entry, state="active"), voter_ids)
-        if self._step.now_ms - self._creating_since_ms[entry.name] >= CREATION_MS:
+        waited_ms = self._step.now_ms - self._creating_since_ms[entry.name]
+        if waited_ms >= CREATION_MS - TAKEOVER_MS:  # Another node may reach the time limit first.
             change.cancellation = f"the creation of bucket {entry.name!r} was cancelled: {change.obstacle}"
+        if waited_ms >= CREATION_MS:
             return Edit(None)
         change.is_proposed = True  # Another node may complete the creation.
         return None
