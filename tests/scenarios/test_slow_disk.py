@@ -227,6 +227,7 @@ def linearizable_cluster(names):
         lambda: all(node.view and node.view.layout.has_linearizable("active") for node in simulation.nodes.values())
     )
     simulation.run_until(lambda: not any(all_vote(simulation)))
+    simulation.run(200)  # An owner forwards nothing to a peer until their handshake is complete.
     node = simulation.nodes["a"]
     owners = [node.members[owner] for owner in node.node.placement.readers[0]]
     assert type(send_request(simulation, owners[0], exact_put(simulation))) is Done
