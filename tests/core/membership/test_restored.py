@@ -43,3 +43,10 @@ def test_only_a_node_that_rejoins_the_original_cluster_has_forgotten_votes(clust
 )
 def test_a_backup_needs_a_majority_and_may_lack_fewer_than_w_copies(down, recovered, w, missing):
     assert missing_members(topology(down=down), set(recovered), w) == list(missing)
+
+
+@pytest.mark.parametrize(("owners", "missing"), [("c", ["c"]), ("bc", [])])
+def test_a_backup_of_a_growing_cluster_needs_its_only_owner(owners, missing):
+    growing = topology(down="c", layout=layout_changing(owners, "abc"))
+
+    assert missing_members(growing, {"a", "b"}, w=2) == missing

@@ -94,5 +94,6 @@ def missing_members(topology: Topology, recovered: Set[NodeId], w: int) -> list[
     missing = [member.id for member in layout.members if member.id not in recovered]
     machines = Machines(topology, topology.level.active)
     copies = max(machines.copies_max(missing, owners) for owners in {*layout.owners, *layout.other_owners})
+    w = min(w, *map(len, layout.owners))  # A new node raises the cap on W only once it has copied its partitions.
     is_minority = 2 * len(live_members(topology)) < len(layout.members)
     return sorted(names.get(node, node) for node in missing) if copies >= w or is_minority else []
