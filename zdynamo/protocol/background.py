@@ -186,6 +186,7 @@ class RoundsResponse(Struct, array_like=True, tag=37, frozen=True):
     """The sender's tombstone GC round numbers, indexed by partition."""
 
     rounds: tuple[int, ...]  # -1 if the sender may have lost the round. Before 0.7, also if it is no owner.
+    layout: int = 0  # The number of the sender's layout. Releases before 0.11 omit it.
 
 
 TransferMessage = FetchPartition | PartitionPage | CompareRecords | RecordsCompared

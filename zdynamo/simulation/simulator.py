@@ -68,6 +68,7 @@ class Simulation:
         self.zones: dict[str, str] = {}  # Applied when a node starts.
         self.machines: dict[str, str] = {}  # Applied when a node starts. By default, each node has its own.
         self.priorities: dict[str, int] = {}  # Applied when a node starts. The default is 0.
+        self.without_auto_join: set[str] = set()  # These nodes wait for `zdynamo join` when they first start.
         self.buckets: tuple[Section, ...] = ()  # Bucket settings, applied when a node starts.
         self.other_buckets: dict[str, tuple[Section, ...]] = {}  # Overrides of `buckets`, by node name.
         self.nodes: dict[str, SimulatedNode] = {}
@@ -375,6 +376,7 @@ def _profile(name: str, seeds: tuple[str, ...], simulation: Simulation, found: b
         seeds=seeds,
         found=found,
         replaces=replaces,
+        auto_join=name not in simulation.without_auto_join,
         bootstrap_level=simulation.bootstrap_level,
         bootstrap_placement=simulation.bootstrap_placement,
         buckets=simulation.buckets_of(name),

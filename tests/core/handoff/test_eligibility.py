@@ -1,14 +1,20 @@
 """A node can act as a fallback only if it knows the partition's reaping round (paper 4.6)."""
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 from support.fallbacks import RECORD, NodeOfFive, hint_targets
-from support.nodes import PARTITIONS, LoneNode, put, responses, sent, view
+from support.nodes import PARTITIONS, LoneNode, layout_changing, layout_owned_by, put, responses, sent, view
 
-from zdynamo.core.events import Effect, Send, ViewChanged
+from zdynamo.core.background.timing import LAYOUT_RETRY_MS
+from zdynamo.core.events import Effect, Send, Tick, ViewChanged
+from zdynamo.core.replica.partitions import LAYOUT_KEY
 from zdynamo.core.replica.recovery_reasons import OLD_DIRECTORY, POWER_CUT
+from zdynamo.core.ring.layout import roll_back
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
 from zdynamo.protocol.client import Refused
+from zdynamo.protocol.layouts import LayoutStatusRequest
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 
 NOTICE = "cannot store hints for"
@@ -56,12 +62,10 @@ def test_a_wiped_fallback_rejects_hints_until_an_owner_reports_the_round(round: 
 
 def test_a_leaving_node_rejects_hints() -> None:
     """The node could exit with the only copy."""
-    stays = view(others="bcde", layout="bcde")
+    stays = view(others="bcde", layout="abcde")
     leaves = replace(stays, number=2, me=replace(stays.me, status="leaving"))
     node = LoneNode(stays)
-    for peer in "bcde":
-        node.receive(peer, RoundsResponse((0,) * PARTITIONS))
-    hint = StoreHint(7, 1000, 1, 0, node.key(b"k"), RECORD, tuple("bcde"))
+    hint = StoreHint(7, 1000, 1, 0, fallback().key, RECORD, tuple("bcde"))
 
     before = node.receive("b", hint)
     node.step(ViewChanged(leaves))
@@ -176,7 +180,7 @@ def test_an_owner_knows_its_rounds_after_a_power_failure_but_not_after_a_worse_l
 def test_an_owner_that_is_unsure_of_its_rounds_reports_none() -> None:
     node = NodeOfFive(took_over=True)
 
-    assert sent(node.receive("b", RoundsRequest()), RoundsResponse) == [("b", RoundsResponse((-1,) * PARTITIONS))]
+    assert sent(node.receive("b", RoundsRequest()), RoundsResponse) == [("b", RoundsResponse((-1,) * PARTITIONS, 1))]
 
 
 def test_lost_rounds_stay_unknown_after_a_restart() -> None:
@@ -227,3 +231,104 @@ def test_an_owner_does_not_adopt_a_reported_round_as_a_fallback_does() -> None:
     node.receive(node.others[0], rounds_response(node, round=1))
 
     assert node.node.replica.partitions[node.partition].round == 0
+
+
+JOINING = layout_changing("b", "abc")
+
+
+def new_node():
+    """Return a node that has seen the rounds while it waited, and now receives all partitions from `b`."""
+    node = LoneNode(view(layout="b"))
+    report(node, round=0, layout=1)
+    assert asks(node.step(Tick())) == []
+    node.step(ViewChanged(view(number=2, layout=JOINING)))
+    return node
+
+
+def report(node, *, round, layout):
+    node.receive("b", RoundsResponse((round,) * PARTITIONS, layout))
+
+
+def accepts_hints(node):
+    hint = StoreHint(7, 1000, node.node.placement.layout, 4, node.key(b"k"), RECORD, ("b",))
+    return bool(sent(node.receive("c", hint), ReplicaStored))
+
+
+@pytest.mark.parametrize("layout", [JOINING.number, 0], ids=["same layout", "earlier release"])
+def test_a_new_node_learns_the_rounds_only_once_the_layout_includes_it(layout):
+    node = new_node()
+
+    before = accepts_hints(node)
+    report(node, round=4, layout=layout)
+
+    assert (before, accepts_hints(node)) == (False, True)
+
+
+def test_a_receiving_node_coordinates_only_under_a_reported_round():
+    node = new_node()
+    node.step(ViewChanged(view(number=3, down="b", layout=JOINING)))
+
+    (refusal,) = responses(node.submit(put(1)))
+    report(node, round=4, layout=JOINING.number)
+    ((_, write),) = sent(node.submit(put(2)), StoreReplica)
+
+    assert isinstance(refusal, Refused) and refusal.retry
+    assert write.round == 4
+
+
+@pytest.mark.parametrize("layout", [JOINING.number - 1, JOINING.number + 1])
+def test_an_owner_with_another_layout_is_asked_again(layout):
+    """That layout may omit the node, so the owner's round can still advance."""
+    node = new_node()
+    node.step(Tick())
+
+    report(node, round=4, layout=layout)
+    node.monotonic_ms += LAYOUT_RETRY_MS
+
+    assert not accepts_hints(node)
+    assert asks(node.step(Tick())) == ["b"]
+
+
+def test_a_late_report_corrects_the_round_of_an_earlier_release():
+    node = fallback()
+    report_all_rounds(node, round=2)
+
+    node.receive(node.others[1], rounds_response(node, round=3))
+
+    assert node.node.replica.partitions[node.partition].round == 3
+
+
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_a_node_trusts_no_round_after_a_report_that_can_drop_it_from_the_layout(is_rolled_back):
+    node = new_node()
+    report(node, round=4, layout=JOINING.number)
+    layout = roll_back(range(PARTITIONS), JOINING) if is_rolled_back else JOINING
+    node.step(ViewChanged(view(number=3, layout=layout)))
+
+    node.receive("b", LayoutStatusRequest(layout.number))
+    report(node, round=4, layout=layout.number)
+
+    assert accepts_hints(node) != is_rolled_back
+
+
+def test_a_replacement_is_no_fallback_for_a_partition_that_moves_before_its_round_is_known():
+    node = LoneNode(view(took_over=True))
+    node.step(Tick())
+    moved = partition_of_storage_key(node.key(b"k"))
+    owners = ["bc" if number == moved else "abc" for number in range(PARTITIONS)]
+
+    node.step(ViewChanged(view(number=2, layout=layout_owned_by(*owners, number=4))))
+
+    assert not accepts_hints(node)
+
+
+def test_the_rounds_that_an_earlier_release_saved_are_requested_once():
+    store = NodeOfFive().store
+    store.put(LAYOUT_KEY, msgpack.encode(msgpack.decode(store.get(LAYOUT_KEY))[:5]))
+
+    upgraded = NodeOfFive(owning=False, store=store)
+    before = send_hint(upgraded)
+    report_all_rounds(upgraded)
+
+    assert before == [Send("b", ReplicaRefused(7, "recovering"))]
+    assert asks(NodeOfFive(store=store).advance(5_000)) == []

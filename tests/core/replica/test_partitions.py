@@ -277,17 +277,17 @@ def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(recovery_reason:
     partitions = recovering(MemoryStore(), *OWNED, recovery_reason=recovery_reason)
 
     assert partitions.rounds_lost == lost
-    assert partitions.can_store_hints(99) == (not lost)
+    assert partitions.trusts_round(99) == (not lost)
 
 
 def test_lost_rounds_are_known_once_all_are_reported_even_after_a_restart() -> None:
     store = MemoryStore()
     partitions = recovering(store, *OWNED)
-    partitions.confirm_round(99)
+    partitions.confirmed.add(99)
     store.commit()
-    known, forgotten = partitions.can_store_hints(99), Partitions(store).can_store_hints(99)
+    known, forgotten = partitions.trusts_round(99), Partitions(store).trusts_round(99)
 
     partitions.mark_rounds(lost=False)
     store.commit()
 
-    assert (known, forgotten, Partitions(store).can_store_hints(99)) == (True, False, True)
+    assert (known, forgotten, Partitions(store).trusts_round(99)) == (True, False, True)

@@ -1,6 +1,7 @@
 """Participants in a reaping pass confirm records, advance rounds and remove records."""
 
 import pytest
+from msgspec.structs import replace
 from support import nodes
 from support.fallbacks import NodeOfFive
 from support.nodes import PARTITIONS, LoneNode, sent, view
@@ -160,6 +161,17 @@ def test_an_owner_that_has_restarted_takes_no_further_part() -> None:
 
     assert begun == RoundBegun(7, PARTITION, 1, RESTARTED)
     assert reaped == Reaped(7, PARTITION, (0,))
+
+
+def test_an_owner_takes_no_further_part_after_another_member_has_restarted() -> None:
+    """That member may have begun round 1, lost its disk, and learned round 0 from this owner."""
+    node = in_round(0, node_with((KEY, TOMBSTONE)))
+    *others, last = node.view.members
+    restarted = replace(last, record=replace(last.record, generation=2))
+
+    node.step(ViewChanged(replace(node.view, number=2, members=(*others, restarted))))
+
+    assert response_to(node, BeginRound(7, PARTITION, 1, 1)) == RoundBegun(7, PARTITION, 0, RESTARTED)
 
 
 def test_an_owner_takes_part_in_the_latest_pass_of_a_leader_only() -> None:

@@ -1,15 +1,16 @@
-"""Recovers the tombstone GC round numbers that a node must know before it may store hints (paper 4.6).
+"""Learns the tombstone GC round numbers that a node must know before it may store hints (paper 4.6).
 
-A node with a lost disk or a stale data directory, or a replacement node, would accept writes under an obsolete round,
-and every owner would reject them. It therefore requests the rounds from the owners. One owner that knows its round is
-sufficient: live owners are at most one round apart, and none advances without this node.
+A write that is accepted under an obsolete round looks like part of a stale replica, and is discarded. A node therefore
+trusts a round only if reaping cannot advance it without that node. A node that is new in the layout, or may have lost
+its rounds, requests them from the owners. One owner is sufficient if both have the same layout: members are at most one
+round apart, and that owner takes part in no further pass without this node.
 
 Retrying rejected hints is not an alternative, because they cannot be distinguished from writes that were reaped.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from zdynamo.core.background.timing import RETRY_MS
+from zdynamo.core.background.timing import LAYOUT_RETRY_MS, RETRY_MS
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Send
@@ -31,15 +32,16 @@ class HintEligibility(Service):
         super().__init__(context)
         self._timer = context.timers.add(self.on_timer)
         self._on_peer_round = on_peer_round
-        self._requested_at_ms: dict[NodeId, int] = {}  # when each peer was asked last
-        self._verified: set[int] | None = None  # After `verify_rounds`, the partitions that an owner has reported.
+        self._retry_at_ms: dict[NodeId, int] = {}  # When each peer may be asked again under the current layout.
+        self._is_verifying = False
 
     def handlers(self) -> Handlers:
         return {RoundsRequest: self.on_request, RoundsResponse: self.on_response}
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Retry immediately if tombstone GC rounds are missing, because more owners may now be reachable."""
-        placement.drop_former_members(self._requested_at_ms)
+        if before and before.layout != placement.layout:
+            self._retry_at_ms.clear()
         self._timer.set(self._step.now_ms if self._partitions.rounds_lost or self._unverified() else NEVER)
 
     def verify_rounds(self) -> bool:
@@ -47,91 +49,85 @@ class HintEligibility(Service):
 
         Any records of a stale data directory that predate a drop or a reaped tombstone then enter quarantine.
         """
-        if self._verified is None:
-            self._verified = set()
-            self._timer.by(self._step.now_ms)
+        self._is_verifying = True
+        self._timer.by(self._step.now_ms)
         return not self._unverified()
 
     def on_timer(self) -> list[Effect]:
         """Request the missing tombstone GC round numbers from the reachable owners."""
+        if not self._partitions.can_learn_rounds:
+            return []
         unknown = self._unknown()
-        if not unknown and self._partitions.rounds_lost:
+        if not unknown:
             self._partitions.mark_rounds(lost=False)
         unknown += self._unverified()
-        if not unknown:
-            return []
-        due_ms = self._step.now_ms + RETRY_MS
+        now_ms = self._step.now_ms
         effects = list[Effect]()
-        owners = {owner for number in unknown for owner in self._placement.writers[number]}
-        for peer in self._placement.others_up(sorted(owners)):
-            retry_at_ms = self._requested_at_ms.get(peer, -RETRY_MS) + RETRY_MS
+        owners = self._owners_of(unknown)
+        if owners and self._placement.down.isdisjoint(owners):  # A recovery without sources ends with no new view.
+            self._timer.set(now_ms + RETRY_MS)
+        for peer in self._placement.others_up(owners):
             if not self._has_handshake(peer):
-                due_ms = min(due_ms, self._step.now_ms + HANDSHAKE_POLL_MS)
-            elif self._step.now_ms < retry_at_ms:
-                due_ms = min(due_ms, retry_at_ms)
-            else:
-                self._requested_at_ms[peer] = self._step.now_ms
+                self._timer.by(now_ms + HANDSHAKE_POLL_MS)
+                continue
+            if now_ms >= self._retry_at_ms.get(peer, now_ms):
+                self._retry_at_ms[peer] = now_ms + RETRY_MS
                 effects.append(Send(peer, RoundsRequest()))
-        self._timer.set(due_ms)
+            self._timer.by(self._retry_at_ms[peer])
         return effects
 
     def on_request(self, sender: NodeId, message: RoundsRequest) -> list[Effect]:
         """Respond with the tombstone GC rounds that this node knows."""
-        rounds = tuple(
-            partition.round
-            if (partition := self._partitions[number]).knows_round
-            and (self._placement.me in owners or self._partitions.can_store_hints(number))
-            else UNKNOWN_ROUND
-            for number, owners in enumerate(self._placement.writers)
-        )
-        return [Send(sender, RoundsResponse(rounds))]
+        rounds = tuple(map(self._known_round, range(self._placement.partitions)))
+        return [Send(sender, RoundsResponse(rounds, self._placement.layout))]
 
     def on_response(self, sender: NodeId, message: RoundsResponse) -> list[Effect]:
-        """Adopt an owner's tombstone GC round numbers. Discard local records that are two or more rounds behind."""
-        is_awaited = self._partitions.rounds_lost or self._verified is not None
-        if len(message.rounds) != len(self._placement.writers) or not is_awaited:
+        """Adopt an owner's tombstone GC round numbers. Quarantine local records that are two or more rounds behind.
+
+        An earlier release names no layout, so it may respond during a pass that omits this node. The response of that
+        pass's leader corrects the round, so a response counts even if all rounds are known.
+        """
+        placement = self._placement
+        if len(message.rounds) != placement.partitions or not self._partitions.can_learn_rounds:
+            return []
+        self._timer.set(self._step.now_ms)
+        if message.layout not in (0, placement.layout):
+            self._retry_at_ms[sender] = self._step.now_ms + LAYOUT_RETRY_MS
             return []
         effects: list[Effect] = []
-        for number, (owners, round) in enumerate(zip(self._placement.writers, message.rounds, strict=True)):
-            if self._placement.me in owners and sender not in owners:  # All owners may have lost the round.
-                effects += self._on_peer_round(sender, number, round)
-            if sender not in owners or not UNKNOWN_ROUND < round <= ROUND_MAX:
-                continue
-            if self._verified is not None:
-                effects += self._on_peer_round(sender, number, round)
-                self._verified.add(number)
-            if self._placement.me not in owners and self._partitions.rounds_lost:
-                effects += self._on_peer_round(sender, number, round)
-                self._partitions[number].begin_round(round)
-                self._partitions.confirm_round(number)
-        self._timer.set(self._step.now_ms)
+        for number, round in enumerate(message.rounds):
+            effects += self._on_peer_round(sender, number, round)  # Also a fallback's, as all owners may have lost it.
+            if sender in placement.writers[number] and UNKNOWN_ROUND < round <= ROUND_MAX:
+                self._partitions.confirmed.add(number)
+                if number not in placement.read_here:
+                    self._partitions[number].begin_round(round)
         return effects
 
     def notices(self) -> Iterator[str]:
         """Yield an operator notice while unknown tombstone GC rounds prevent this node from storing hints."""
-        unknown = self._unknown()
-        if not unknown:
+        unknown = set(self._unknown()) - self._placement.read_here
+        if not unknown or not self._partitions.can_learn_rounds:
             return
-        owners = {owner for number in unknown for owner in self._placement.writers[number]}
-        down = self._placement.names_to_start(owners)
+        down = self._placement.names_to_start(self._owners_of(unknown))
         yield (
             f"cannot store hints for {counted(len(unknown), 'partition until its', 'partitions until their')} "
             f"reaping rounds are known{f'; waiting for {down}' if down else ''}"
         )
 
+    def _owners_of(self, partitions: Iterable[int]) -> list[NodeId]:
+        return sorted({owner for number in partitions for owner in self._placement.writers[number]})
+
+    def _known_round(self, number: int) -> int:
+        partition = self._partitions[number]
+        return partition.round if partition.knows_round and self._partitions.trusts_round(number) else UNKNOWN_ROUND
+
     def _unverified(self) -> list[int]:
         """Return the partitions for which `verify_rounds` awaits another owner."""
-        if self._verified is None:
+        if not self._is_verifying:
             return []
         shared = (number for number, owners in enumerate(self._placement.writers) if owners != (self._placement.me,))
-        return [number for number in shared if number not in self._verified]
+        return [number for number in shared if number not in self._partitions.confirmed]
 
     def _unknown(self) -> list[int]:
-        """Return the partitions of other owners whose tombstone GC round is still unknown."""
-        if not self._partitions.rounds_lost:
-            return []
-        return [
-            number
-            for number, owners in enumerate(self._placement.writers)
-            if self._placement.me not in owners and not self._partitions.can_store_hints(number)
-        ]
+        """Return the partitions whose round may be outdated. An owned one counts, as it may move before it recovers."""
+        return [number for number in range(self._placement.partitions) if not self._partitions.trusts_round(number)]

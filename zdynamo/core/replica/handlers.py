@@ -139,12 +139,12 @@ class ReplicaHandlers(Component):
         if not is_storage_key(key, placement.partitions, placement.grouped):
             return ReplicaRefused(message.request, "malformed")
         hints, partition = self._replica.hints, self._replica.partitions.of(key)
-        known = self._replica.partitions.can_store_hints(partition.number)
+        known = self._replica.partitions.can_store_hints(partition.number, placement)
         writers = placement.writers[partition.number]
         others = [node for node in message.targets if node in writers and node != placement.me]
         targets = [node for node in others if hints.has_capacity(node, key)]
         is_leaving = placement.view.me.status == "leaving"  # A leaving node could stop before the handoff.
-        if not partition.owned and not (targets and known and not is_leaving):
+        if not known or (not partition.owned and (is_leaving or not targets)):
             self._counters["hints.refused"] += 1
             return ReplicaRefused(message.request, "limit" if known else "recovering")
         effects += self._on_peer_round(sender, partition.number, message.round)

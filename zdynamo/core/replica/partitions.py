@@ -14,8 +14,8 @@ restoring     The owners may lack some of its writes, so the stale copy is being
 A non-owner may store hinted records, which can also be stale. A former owner keeps its leftover records until the
 owners confirm that they have them.
 
-A node that may have lost its GC rounds accepts no hints for a partition until an owner reports the round, because
-all owners would refuse records accepted under an old round.
+A node whose GC rounds may be outdated accepts no hints for a partition until an owner reports the round
+(`handoff/eligibility.py`).
 """
 
 from collections.abc import Mapping
@@ -305,7 +305,9 @@ class _NodeState(Struct, array_like=True):
     layout: int = 0  # The number of the last adopted layout.
     owned: tuple[int, ...] = ()  # The partitions owned under that layout.
     reason: str = ""  # A reason to recover, found before a layout identified the affected partitions.
-    rounds_lost: bool = False  # The rounds of unowned partitions are unreliable until owners have reported them all.
+    rounds_lost: bool = False  # The rounds are unreliable until owners have reported them all.
+    # Releases before 0.11 ignore and erase this field. They also trusted rounds that they learned outside the layout.
+    learns_in_layout: bool = False
 
 
 class Partitions(dict[int, Partition]):
@@ -323,7 +325,8 @@ class Partitions(dict[int, Partition]):
             number = int.from_bytes(key[len(KEY) :], "big")
             self[number] = Partition(store, number, msgpack.decode(encoded, type=SavedPartition))
         self._node_state = load_state(store, LAYOUT_KEY, _NodeState)
-        self._confirmed: set[int] = set()  # Partitions whose round an owner has reported since the rounds were lost.
+        self.confirmed: set[int] = set()  # An owner has reported their rounds to this process, after any loss.
+        self.can_learn_rounds = False  # Under the current layout, reaping cannot advance without this node.
         if may_lack_fsynced_data(recovery_reason) or (recovery_reason and not self._node_state.reason):
             self._node_state.reason = recovery_reason
             self._save()
@@ -369,11 +372,14 @@ class Partitions(dict[int, Partition]):
                 self[number].start_recovery(reason)
             if not placement.is_first:
                 self._update_takeover(self[number], number in was_owned, placement, before)
-        if known is not self._node_state or reason or known.layout != placement.layout:
-            joined = not known.layout and not (placement.is_first and placement.me in placement.layout_members)
-            lost = known.rounds_lost or took_over or joined or may_lack_fsynced_data(reason)
-            self._node_state = _NodeState(cluster, placement.layout, owned, rounds_lost=lost)
+        self.can_learn_rounds = placement.me in placement.layout_members
+        has_followed_rounds = known.learns_in_layout if known.layout else placement.is_first
+        state = _NodeState(cluster, placement.layout, owned, rounds_lost=known.rounds_lost, learns_in_layout=True)
+        if state != self._node_state:
+            self._node_state = state
             self._save()
+        if may_lack_fsynced_data(reason) or not (has_followed_rounds and self.can_learn_rounds):
+            self.mark_rounds(lost=True)
         if reason:
             self.recover_owned(reason)
         return reason
@@ -410,22 +416,32 @@ class Partitions(dict[int, Partition]):
 
     @property
     def rounds_lost(self) -> bool:
-        """True if tombstone GC rounds of unowned partitions may be unknown, which prevents storing their hints."""
+        """True if some tombstone GC rounds may be outdated."""
         return self._node_state.rounds_lost
 
-    def can_store_hints(self, number: int) -> bool:
-        """Return True if this node knows an unowned partition's tombstone GC round, which hints require."""
-        return not self._node_state.rounds_lost or number in self._confirmed
+    def trusts_round(self, number: int) -> bool:
+        """Return True if a partition's round is at most one behind that of any other node, and will remain so."""
+        return not self.rounds_lost or number in self.confirmed or (self[number].owned and self[number].knows_round)
 
-    def confirm_round(self, number: int) -> None:
-        """Record that an owner has reported the partition's tombstone GC round and that this node has adopted it."""
-        self._confirmed.add(number)
+    def can_store_hints(self, number: int, placement: Placement) -> bool:
+        """Return True if this node trusts the partition's round, or serves its reads.
+
+        An owner must accept writes even if all owners have lost the round. Its recovery keeps them in that case.
+        """
+        return number in placement.read_here or self.trusts_round(number)
 
     def mark_rounds(self, *, lost: bool) -> None:
         """Mark the saved tombstone GC rounds as possibly stale, or as known once owners have reported them all."""
-        self._node_state.rounds_lost = lost
-        self._confirmed.clear()
-        self._save()
+        if lost:
+            self.confirmed.clear()
+        if lost != self._node_state.rounds_lost:
+            self._node_state.rounds_lost = lost
+            self._save()
+
+    def give_up_rounds(self) -> None:
+        """Trust no round under the current layout, because the next one may omit this node without its knowledge."""
+        self.can_learn_rounds = False
+        self.mark_rounds(lost=True)
 
     def _save(self) -> None:
         self._store.put(LAYOUT_KEY, msgpack.encode(self._node_state), synced=True)

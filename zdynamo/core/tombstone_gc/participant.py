@@ -29,7 +29,7 @@ RECOVERING = "is recovering"
 OTHER_LAYOUT = "has a different layout"
 BACKED_UP = "is being backed up"
 RELOCATING = "is checking a bucket for misplaced records"
-RESTARTED = "restarted or stored a hint during the pass"
+RESTARTED = "saw a restart or stored a hint during the pass"
 
 Item = tuple[bytes, int]  # A storage key and the digest of its record, or a dropped bucket's key prefix and 0.
 
@@ -51,6 +51,8 @@ class Participant(Service):
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
         placement.drop_former_members(self._passes)
+        if before and placement.restarted_since(before):  # It may have lost a round that the leader has counted.
+            self._passes.clear()
 
     def confirm(self, sender: NodeId, message: ReapAsk) -> list[Effect]:
         number, items = message.partition, message.items

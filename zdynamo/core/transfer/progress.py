@@ -77,7 +77,11 @@ class LayoutProgress(Service):
 
     def on_request(self, sender: NodeId, message: LayoutStatusRequest) -> list[Effect]:
         """Respond with the progress under this node's layout, which may differ from the sender's."""
-        return [Send(sender, self._measure())]
+        progress = self._measure()
+        is_owner = any(self._placement.me in owners for owners in self._placement.writers)
+        if not (is_owner or progress.left or progress.hints):  # This report lets the sender drop it from the layout.
+            self._partitions.give_up_rounds()
+        return [Send(sender, progress)]
 
     def statistics(self) -> dict[str, int]:
         """Return a gauge for each condition that currently blocks rebalancing."""

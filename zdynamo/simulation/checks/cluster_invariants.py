@@ -147,7 +147,7 @@ def settled(simulation: Simulation) -> Iterator[Violation]:
             yield Violation("settling", f"{name} has {len(recovering)} recovering partitions: {reasons}")
         if node.node.replica.is_relocating:
             yield Violation("settling", f"{name} is still checking a bucket for misplaced records")
-        if partitions.rounds_lost:
+        if partitions.rounds_lost and node.view and node.view.me.id in node.view.layout.member_ids:
             yield Violation("settling", f"{name} cannot act as a fallback: its reaping rounds are unknown")
     for name, disk in sorted(simulation.disks.items()):
         if any(True for _ in disk.store.scan(QUARANTINE, QUARANTINE + b"\xff\xff")):
