@@ -37,7 +37,7 @@ def write(store):
 
 def count_violations(log, w):
     history = History(operations=[operation("put", 0, request=b"r")], ended_ms=1_000)
-    return len(list(log.durable_at_reply(history, w=w, partitions=16)))
+    return len(list(log.durable_at_reply(history, w_of=lambda _: w, partitions=16)))
 
 
 @pytest.mark.parametrize(("before_reply", "violations"), [("ab", 0), ("a", 1), ("aa", 1), ("", 1)])

@@ -5,7 +5,7 @@ only the commits of the flush interval that ends with it.
 """
 
 from collections import defaultdict
-from collections.abc import Container, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import partial
 
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS
@@ -16,7 +16,7 @@ from zdynamo.protocol.client import ClientAnswer, Done, Modified
 from zdynamo.protocol.cluster import Dot
 from zdynamo.simulation.checks.client_invariants import Violation, name
 from zdynamo.simulation.checks.cluster_invariants import RECORDS_END
-from zdynamo.simulation.checks.history import History
+from zdynamo.simulation.checks.history import History, Operation
 from zdynamo.simulation.disk import SimulatedStore
 
 
@@ -55,7 +55,7 @@ class CommitLog:
             self._acknowledged.setdefault(answer.request, self._sequence)
 
     def durable_at_reply(
-        self, history: History, *, w: int, partitions: int, grouped: Container[bytes] = ()
+        self, history: History, *, w_of: Callable[[Operation], int], partitions: int, grouped: Container[bytes] = ()
     ) -> Iterator[Violation]:
         """Check that each put, or a version that supersedes it, was durable on W disks when its reply left a node."""
         for (bucket, key), operations in history.by_key().items():
@@ -65,6 +65,7 @@ class CommitLog:
             for put in operations:
                 if put.kind == "put" and put.request in self._acknowledged:
                     dots = [dot for dot, request in requests.items() if request == put.request]
+                    w = w_of(put)
                     if (disks := self.disks_at_reply(stored_key, put.request, dots, w)) < w:
                         description = f"{name(put)} was acknowledged when {disks} of the required {w} disks had it"
                         yield Violation("durable-at-reply", description, put.place)

@@ -1,9 +1,9 @@
 """A seeded run of eventually consistent buckets: default, strict, last-write-wins and expiring.
 
-The seed chooses 3 to 9 nodes, and N, R and W. Some runs accept data before all nodes have joined, and some use very low
-limits for requests, hints or siblings. For 20 virtual seconds, clients read, write, merge and delete through many
-coordinators, while two faults act at a time. Some clients have wrong clocks, lose their connections, or send bursts
-that take the shortcuts.
+The seed chooses 3 to 9 nodes, and N, R and W. Some runs grow to that size under load, often from one or two nodes.
+Some have no strict bucket, and some use very low limits for requests, hints or siblings. For 20 virtual seconds,
+clients read, write, merge and delete through many coordinators, while two faults act at a time. Some clients have wrong
+clocks, lose their connections, or send bursts that take the shortcuts.
 """
 
 from collections import Counter
@@ -29,6 +29,7 @@ from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.eventual.races import Races
 from zdynamo.simulation.eventual.workload import BURST, LATEST, TTLS_MS, Workload, WorkloadPlan, bucket_table
 from zdynamo.simulation.faults.clocks import undetectable_errors
+from zdynamo.simulation.faults.growth import grow
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.reachability import Reachability
 from zdynamo.simulation.faults.schedule import FaultSchedule
@@ -67,13 +68,15 @@ class RandomRun(Run):
             tight["requests_max"] = BURST - 4
         limits = replace(NodeLimits(r=r, w=w, reap_interval_ms=random.choice((1_000, 3_000))), **tight)
         simulation = Simulation(random.getrandbits(64), n=n, min_members=random.choice((1, count)), limits=limits)
-        simulation.buckets = bucket_table(limits)
+        has_strict_bucket = Random(f"buckets of {plan.seed}").choice((True, True, False))
+        simulation.buckets = self._buckets = bucket_table(limits, has_strict_bucket=has_strict_bucket)
         self.durability = random.choice(("interval", "interval", "always"))
         self.dots = DotRegistry()
         self._commits = CommitLog()
         self._commits_before_backup = CommitLog()
         simulation.on_answer = self._commits.on_answer
         load = WorkloadPlan(think_ms=random.choice((300, 600, 1_200)), keys=random.choice((1, 3)))
+        load.has_strict_bucket = has_strict_bucket
         if has_bursts:
             load = replace(load, think_ms=2_400, bursts=100)
         self.workload = Workload(simulation, Random(random.getrandbits(64)), load)
@@ -85,26 +88,40 @@ class RandomRun(Run):
         if random.random() < BOUNDED_MONITORING:
             simulation.timing = replace(simulation.timing, full_mesh_max=3, neighbours=2)
         self.versions = Versions(versions_of)
+        self.coverage["runs without a strict bucket"] += not has_strict_bucket
+        self._new_names = self._plan_growth()
+        self._capped_until_ms = 0  # Until then, a growing cluster may have had fewer than W owners.
+
+    def _plan_growth(self) -> list[str]:
+        """Remove from `names`, and return, the nodes that start only with the workload."""
+        if self.plan.nodes or self.simulation.min_members > 1 or "join" not in self.plan.faults:
+            return []
+        names = self.names
+        founders = Random(f"founders of {self.plan.seed}").choice((1, 2, len(names) - 2, len(names)))
+        self.coverage["runs that begin below three nodes"] += founders <= 2
+        self.names = names[:founders]
+        return names[founders:]
 
     def form(self) -> bool:
-        """Start all nodes. In a run with groups, they create every bucket except the default one as grouped."""
+        """Start the first nodes. In a run with groups, they create every bucket except the default one as grouped."""
         if not self._has_groups():
             return super().form()
-        table = bucket_table(self.simulation.limits)
-        self.simulation.buckets = tuple(ClusterBucket(each, state="creating", grouped=True) for each in table)
-        self.workload.plan.grouped = tuple(each.name for each in table)
+        self.simulation.buckets = tuple(ClusterBucket(each, state="creating", grouped=True) for each in self._buckets)
+        self.workload.plan.grouped = tuple(each.name for each in self._buckets)
         return super().form() and self._until([cluster_invariants.ready], FORMING_MS)
 
     def exercise(self) -> bool:
         return self.work() and self.come_to_rest() and self.stay_quiet()
 
     def check(self) -> Iterator[Violation]:
-        history, w = self.history(), self.simulation.limits.w
+        history = self.history()
         grouped = [name.encode() for name in self.workload.plan.grouped]
         self._excuse_lost_hints(history)
         yield from self.dots.violations
         yield from check(history)
-        yield from self._commits.durable_at_reply(history, w=w, partitions=self.simulation.partitions, grouped=grouped)
+        yield from self._commits.durable_at_reply(
+            history, w_of=self._w_of, partitions=self.simulation.partitions, grouped=grouped
+        )
         yield from self.workload.ranges.violations
         self.coverage.update(self.workload.ranges.coverage)
         self._count_intersections()
@@ -119,7 +136,12 @@ class RandomRun(Run):
     def work(self) -> bool:
         """Run the workload under faults, then heal them. Return True if all sessions finish without a violation."""
         for_ms = int(self.plan.seconds * 1_000)
+        if self._new_names:
+            grow(self.faults, self._new_names, Random(f"growth of {self.plan.seed}"))
+            self._observe_cap()
         self.workload.begin(for_ms)
+        for client, name in zip(self.workload.clients[1:], self._new_names, strict=False):
+            client.beside = name
         self._reachability.record(self.workload.clients, for_ms)
         self._begin_faults(for_ms)
         self._run_for(for_ms)
@@ -182,6 +204,19 @@ class RandomRun(Run):
             has_short_contexts=not self.simulation.limits.whole_context_bytes,
             answers_late_ms=0,  # Simulated client timers are exact.
         )
+
+    def _observe_cap(self) -> None:
+        """Advance `_capped_until_ms` until W owners serve the reads of every partition."""
+        simulation = self.simulation
+        layout = simulation.newest_layout
+        if layout and min(map(len, layout.places)) < simulation.limits.w:
+            self._capped_until_ms = simulation.time_ms + POLL_MS
+            simulation.at(self._capped_until_ms, self._observe_cap)
+
+    def _w_of(self, put: Operation) -> int:
+        """Return the number of disks that must store a put. [exemption: capped-quorums]"""
+        w = self.simulation.limits.w
+        return min(w, len(self.names)) if put.begin_ms <= self._capped_until_ms else w
 
     def _check_healed(self) -> None:
         super()._check_healed()

@@ -43,11 +43,11 @@ Steps = Generator[list[RecordedCall], list[Outcome], None]  # Yields concurrent 
 Reading = Generator[list[RecordedCall], list[Outcome], Observation | None]
 
 
-def bucket_table(limits: NodeLimits) -> tuple[Bucket, ...]:
+def bucket_table(limits: NodeLimits, *, has_strict_bucket: bool) -> tuple[Bucket, ...]:
     return (
         Bucket(LATEST, conflict="lww"),
         Bucket(SHORT, expiry_ms=SHORT_TTL_MS),
-        Bucket(STRICT, pr=limits.r, pw=limits.w),
+        Bucket(STRICT, pr=limits.r, pw=limits.w) if has_strict_bucket else Bucket(STRICT),
     )
 
 
@@ -62,6 +62,7 @@ class WorkloadPlan(Struct, kw_only=True):
     known: int = 2  # Nodes that a client knows initially.
     bursts: int = 0  # The weight of bursts among the other actions, whose weights add up to 133.
     grouped: tuple[str, ...] = ()  # The grouped buckets, of which each client also reads ranges.
+    has_strict_bucket: bool = True  # If False, `STRICT` is an ordinary bucket, and only requests set `pr` and `pw`.
 
 
 class Workload:
@@ -297,7 +298,7 @@ class Session:
 
     def _read_call(self, key: Key) -> RecordedCall:
         operation = self._operation("get", key, strict=self._strict)
-        pr = self._simulation.limits.r if self._strict and key[0] != STRICT else 0
+        pr = self._simulation.limits.r if self._strict and not self._is_strict_bucket(key[0]) else 0
         return operation, make_get(key[1], key[0], pr=pr)
 
     def _put(
@@ -319,7 +320,7 @@ class Session:
         put = make_put(
             name, ("", operation.value), bucket,
             context=None if condition else context,
-            pw=self._simulation.limits.w if self._strict and bucket != STRICT else 0,
+            pw=self._simulation.limits.w if self._strict and not self._is_strict_bucket(bucket) else 0,
             ttl_ms=ttl_ms,
             if_absent=condition == "absent",
             if_context=context if condition == "unchanged" else None,
@@ -347,12 +348,15 @@ class Session:
             key=key[1],
             context_values=observed.values if observed else None,
             context_ms=observed.since_ms if observed else -1,
-            strict=self._quorums_intersect and (strict or key[0] == STRICT),
+            strict=self._quorums_intersect and (strict or self._is_strict_bucket(key[0])),
             begin_ms=self._simulation.time_ms,
             deadline_ms=self._random.choice(self._workload.plan.deadlines_ms),
         )
         self._workload.operations.append(operation)
         return operation
+
+    def _is_strict_bucket(self, bucket: str) -> bool:
+        return bucket == STRICT and self._workload.plan.has_strict_bucket
 
     def _register(self) -> Key:
         bucket = self._random.choice((OPEN, OPEN, STRICT, STRICT, LATEST, SHORT))

@@ -48,14 +48,14 @@ def cancel_join(simulation: Simulation, name: str) -> End:
         request = ChangeMember(bytes(16), "", simulation.disks[name].kept.node, "leave")
         simulation.request(name, request, lambda _: None)
 
-    return _once_receiving(simulation, name, leave)
+    return once_receiving(simulation, name, leave)
 
 
 def _killed_join(faults: FaultSchedule) -> ActiveFault:
     """Add a node, and kill it once it receives partitions."""
     name = _join(faults).what
     faults.claim(name)
-    stop_waiting = _once_receiving(faults.simulation, name, partial(faults.kill, name))
+    stop_waiting = once_receiving(faults.simulation, name, partial(faults.kill, name))
 
     def end() -> None:
         stop_waiting()
@@ -64,7 +64,7 @@ def _killed_join(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(name, faults.random.randint(*FAILED_JOIN_MS), end)
 
 
-def _once_receiving(simulation: Simulation, name: str, action: Callable[[], None]) -> End:
+def once_receiving(simulation: Simulation, name: str, action: Callable[[], None]) -> End:
     """Call `action` when a rebalance includes a new node, unless the returned function is called first."""
     actions = [action]
 
@@ -121,7 +121,9 @@ def _leave(faults: FaultSchedule) -> ActiveFault:
 def _remove(faults: FaultSchedule) -> ActiveFault:
     """Kill a node permanently, and remove it once the other nodes mark it down."""
     simulation = faults.simulation
-    if _staying_count(faults) <= simulation.n or faults.gone:  # A layout change needs a majority of the owners.
+    layout = simulation.newest_layout
+    keeps_majority = layout and len(layout.voters) > 2 and not faults.gone  # A layout change needs a majority.
+    if _staying_count(faults) <= simulation.n or not keeps_majority:
         raise FaultSkipped
     name = faults.victim(losing=True)
     node = _id_of(faults, name)

@@ -217,10 +217,12 @@ class FaultSchedule:
         lost = {name for name in names if name not in nodes or name in self.losing or not _is_recovered(nodes[name])}
         lost |= self.gone.keys()
         view = self.simulation.newest_view
-        if view is None or not view.layout.has_linearizable("creating", "active"):
-            return max(0, self.losses - len(lost))
+        if view is None:
+            return 0
         layout = view.layout
         owners = min(map(len, (*ring_of(layout).owners, *ring_of(layout).changing.values())))
+        if not layout.has_linearizable("creating", "active"):
+            return max(0, min(self.losses, owners - 1) - len(lost))  # [exemption: capped-quorums]
         return max(0, min(self.losses, (owners - 1) // 2) - len(lost | self._awaiting_readmission(layout)))
 
     def _awaiting_readmission(self, layout: Layout) -> set[str]:
@@ -291,4 +293,4 @@ def _is_recovered(node: SimulatedNode) -> bool:
     if placement is None:  # The node has not checked for data loss yet.
         return False
     lost = any(not partitions[number].taken_under for number in partitions.recovering)
-    return not lost and not partitions.rounds_lost and node.is_caught_up
+    return not lost and not (partitions.rounds_lost and partitions.can_learn_rounds) and node.is_caught_up
