@@ -138,3 +138,15 @@ def test_a_section_with_settings_that_the_cluster_refuses_fails_readiness():
     restart_with(simulation, "c", ClusterBucket(Bucket("carts", r=4, conflict="set"), state="creating"))
 
     assert "r is 4" in problems(simulation, "c")[0]
+
+
+def test_a_single_owner_is_ready_after_the_join_of_two_dead_nodes_is_rolled_back():
+    simulation = cluster(names=("a",))
+    start_with_slow_recovery(simulation, "bc", "a")
+
+    for name in "bc":
+        simulation.kill(name)
+    simulation.run_until(lambda: simulation.newest_layout.step == "rest")
+
+    assert len(simulation.newest_layout.members) == 3
+    assert problems(simulation, "a") == []

@@ -41,6 +41,8 @@ def readiness_problems(topology: Topology, description: NodeDescription) -> list
         )
     quorums = description.statistics.r, description.statistics.w
     in_layout = topology.layout.member_ids
+    if topology.layout.step == "rest" and len(topology.layout.voters) < topology.constants.n:
+        in_layout = topology.layout.voters  # A node whose join was rolled back does not raise the cap on the quorums.
     replicas = min(topology.constants.n, len(in_layout))
     machines = Machines(topology, topology.level.prepared)
     reachable = len({machines.of(node) for node in _reachable(topology) & in_layout})
