@@ -74,7 +74,7 @@ NO_VOTING_MAJORITY = (
     "see zdynamo status, or pass --partial"
 )
 REPEAT = "repeat the backup, which reuses the copied files"
-WAIT = "wait until those nodes are up and have recovered, or pass --partial"
+WAIT = "wait until those nodes are up and have recovered, remove any that are lost, or pass --partial"
 
 Files = tuple[CheckpointFile, ...]
 Copied = dict[str, BackedUpFile]  # By file name.
