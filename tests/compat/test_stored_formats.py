@@ -81,7 +81,7 @@ STORED_FIELDS = {
     ),
     relocation._SavedGrouping: "grouped unchecked",
     partitions.Transfer: "after sure whole taken durable",
-    partitions._NodeState: "cluster layout owned reason rounds_lost learns_in_layout",
+    partitions._NodeState: "cluster layout owned reason rounds_lost learns_in_layout droppable_under",
     startup_check._SavedSession: "generation machine clean old_copy place fsyncs_always place_fraction",
     Manifest: "format version made_at cluster files partial",
     BackedUpCluster: "backup id constants members layout level term",

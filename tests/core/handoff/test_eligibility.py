@@ -13,7 +13,7 @@ from zdynamo.core.replica.recovery_reasons import OLD_DIRECTORY, POWER_CUT
 from zdynamo.core.ring.layout import roll_back
 from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.background import RoundsRequest, RoundsResponse
-from zdynamo.protocol.client import Refused
+from zdynamo.protocol.client import Done, Refused
 from zdynamo.protocol.layouts import LayoutStatusRequest
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 
@@ -82,7 +82,7 @@ def test_an_ineligible_fallback_does_not_coordinate() -> None:
     node.receive(node.others[0], rounds_response(node))
     after = node.submit(put(2, node.name, w=2))
 
-    assert isinstance(before, Refused) and before.retry and "cannot be a fallback" in before.reason
+    assert isinstance(before, Refused) and before.retry and "could lose the write" in before.reason
     assert set(hint_targets(after)) == set(node.fallbacks)
 
 
@@ -309,6 +309,21 @@ def test_a_node_trusts_no_round_after_a_report_that_can_drop_it_from_the_layout(
     report(node, round=4, layout=layout.number)
 
     assert accepts_hints(node) != is_rolled_back
+
+    restarted = LoneNode(view(layout=layout), store=node.store)
+    report(restarted, round=4, layout=layout.number)
+
+    assert accepts_hints(restarted) != is_rolled_back
+
+
+def test_a_replacement_accepts_a_lower_w_only_once_it_knows_the_round():
+    node = LoneNode(view(took_over=True))
+
+    (before,) = responses(node.submit(put(1, w=1)))
+    report(node, round=4, layout=1)
+    (after,) = responses(node.submit(put(2, w=1)))
+
+    assert (type(before), type(after)) == (Refused, Done)
 
 
 def test_a_replacement_is_no_fallback_for_a_partition_that_moves_before_its_round_is_known():

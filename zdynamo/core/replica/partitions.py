@@ -23,6 +23,7 @@ from types import MappingProxyType
 from typing import Literal
 
 from msgspec import Struct, field, msgpack
+from msgspec.structs import replace
 
 from zdynamo.core.replica.damage import KeyRanges, intersect
 from zdynamo.core.replica.merkle import MerkleTree
@@ -306,8 +307,9 @@ class _NodeState(Struct, array_like=True):
     owned: tuple[int, ...] = ()  # The partitions owned under that layout.
     reason: str = ""  # A reason to recover, found before a layout identified the affected partitions.
     rounds_lost: bool = False  # The rounds are unreliable until owners have reported them all.
-    # Releases before 0.11 ignore and erase this field. They also trusted rounds that they learned outside the layout.
+    # Releases before 0.11 ignore and erase these fields. They also trusted rounds from outside the layout.
     learns_in_layout: bool = False
+    droppable_under: int = 0  # The last layout under which this node has reported that it can be dropped.
 
 
 class Partitions(dict[int, Partition]):
@@ -372,9 +374,9 @@ class Partitions(dict[int, Partition]):
                 self[number].start_recovery(reason)
             if not placement.is_first:
                 self._update_takeover(self[number], number in was_owned, placement, before)
-        self.can_learn_rounds = placement.me in placement.layout_members
+        self.can_learn_rounds = placement.me in placement.layout_members and placement.layout > known.droppable_under
         has_followed_rounds = known.learns_in_layout if known.layout else placement.is_first
-        state = _NodeState(cluster, placement.layout, owned, rounds_lost=known.rounds_lost, learns_in_layout=True)
+        state = replace(known, cluster=cluster, layout=placement.layout, owned=owned, reason="", learns_in_layout=True)
         if state != self._node_state:
             self._node_state = state
             self._save()
@@ -426,7 +428,8 @@ class Partitions(dict[int, Partition]):
     def can_store_hints(self, number: int, placement: Placement) -> bool:
         """Return True if this node trusts the partition's round, or serves its reads.
 
-        An owner must accept writes even if all owners have lost the round. Its recovery keeps them in that case.
+        An owner accepts writes even if all owners have lost the round. If W of them store a write under an old round,
+        too few others can vouch for the partition, so their recovery keeps that write (`transfer/proof.py`).
         """
         return number in placement.read_here or self.trusts_round(number)
 
@@ -440,8 +443,11 @@ class Partitions(dict[int, Partition]):
 
     def give_up_rounds(self) -> None:
         """Trust no round under the current layout, because the next one may omit this node without its knowledge."""
-        self.can_learn_rounds = False
-        self.mark_rounds(lost=True)
+        if self.can_learn_rounds:
+            self.can_learn_rounds = False
+            self.mark_rounds(lost=True)
+            self._node_state.droppable_under = self._node_state.layout
+            self._save()
 
     def _save(self) -> None:
         self._store.put(LAYOUT_KEY, msgpack.encode(self._node_state), synced=True)

@@ -122,7 +122,8 @@ def _remove(faults: FaultSchedule) -> ActiveFault:
     """Kill a node permanently, and remove it once the other nodes mark it down."""
     simulation = faults.simulation
     layout = simulation.newest_layout
-    keeps_majority = layout and len(layout.voters) > 2 and not faults.gone  # A layout change needs a majority.
+    # A layout change needs a majority of the owners. [exemption: capped-quorums]
+    keeps_majority = layout and len(layout.voters) > 2 and not faults.gone
     if _staying_count(faults) <= simulation.n or not keeps_majority:
         raise FaultSkipped
     name = faults.victim(losing=True)
