@@ -12,7 +12,7 @@ from harness.runner import CheckedResult, parse_options, replay_command, to_docu
 
 from zdynamo.console import WrongUsage
 
-FAULT_TESTS = [f"fault_tests.{name}" for name in ("chaos", "sets", "locks", "detection", "flood")]
+FAULT_TESTS = [f"fault_tests.{name}" for name in ("chaos", "sets", "locks", "detection", "flood", "machines")]
 
 
 @pytest.mark.parametrize(

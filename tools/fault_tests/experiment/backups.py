@@ -50,14 +50,19 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
         cluster.wait_ready(READY_SECONDS)
         wait_while_progressing(lambda: cluster.count_hints() == 0, cluster.describe_hints, "restored hints remain")
         recorder.add(RestoreStart())
-        keys, quorum = written_keys(recorder.lines), min(REPLICAS, len(names))
-        with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client, ThreadPoolExecutor(THREADS) as pool:
-            for found in pool.map(lambda key: read_all_replicas(client, key, quorum), keys):
-                values = found.values if isinstance(found, FinalValues) else ()
-                recorder.add(RestoredValues(found.bucket, found.key, values))
+        with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client:
+            read_restored_keys(client, recorder, quorum=min(REPLICAS, len(names)))
             read_typed_keys(client, recorder)
             read_groups(client, recorder)
             if plan.drops:
                 recorder.add(RestoredBucket(read_dropped_bucket(client, plan.drops)))
         if plan.linearizable:
             read_linearizable_keys(plan.linearizable, cluster, recorder, plan.load.deadline_ms)
+
+
+def read_restored_keys(client: Client, recorder: Recorder, *, quorum: int) -> None:
+    """Record the values of each key of the ordinary workload. An unreadable key counts as absent."""
+    with ThreadPoolExecutor(THREADS) as pool:
+        for found in pool.map(lambda key: read_all_replicas(client, key, quorum), written_keys(recorder.lines)):
+            values = found.values if isinstance(found, FinalValues) else ()
+            recorder.add(RestoredValues(found.bucket, found.key, values))

@@ -1,0 +1,29 @@
+"""The parts of `make test-machines` that need no guest."""
+
+import pytest
+from fault_tests.experiment.history import SLOPPY, Call, FaultRecord, FinalValues
+from fault_tests.guests import cluster
+from fault_tests.machines import judge_run
+
+CUT = FaultRecord(kind="power-cut", what="", at_ms=5_000, ended_ms=5_010)
+
+
+def test_the_manual_has_the_code_blocks_that_the_tool_runs():
+    assert "pip install" in cluster.INSTALL
+    assert "IP:10.0.0.1" in cluster.CERTIFICATE
+    assert "systemctl enable" in cluster.START
+    assert "$ zdynamo health" in cluster.VERIFY
+
+
+@pytest.mark.parametrize(
+    ("begin_ms", "shared_cuts", "holds"),
+    [(3_900, [CUT], False), (4_100, [CUT], True), (4_100, [], False), (5_100, [CUT], False)],
+)
+def test_only_a_write_of_the_last_second_before_a_cut_of_several_machines_may_be_lost(begin_ms, shared_cuts, holds):
+    put = Call(
+        worker=0, client="", kind="put", bucket=SLOPPY, key="k", value="v", begin_ms=begin_ms, took_ms=5, deadline_ms=99
+    )
+
+    result = judge_run([put, CUT, FinalValues(SLOPPY, "k", values=())], shared_cuts)
+
+    assert result.holds is holds

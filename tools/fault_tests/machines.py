@@ -1,0 +1,148 @@
+"""Run the systemd units in virtual machines, and reboot, clone and cut the power of those machines under load.
+
+This needs root on Debian for x86-64 and 8 GiB of memory, but no KVM. It installs the missing Debian packages.
+"""
+
+import os
+import shlex
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Annotated
+
+from deployment import ROOT
+from harness.cluster import run_folder, run_zdynamo
+from harness.runner import CheckedResult, Seed, random_seed
+from msgspec import Struct, field
+from msgspec.structs import asdict, replace
+
+from fault_tests.experiment import history
+from fault_tests.experiment.backups import read_restored_keys
+from fault_tests.experiment.convergence import REPLICAS, converge
+from fault_tests.experiment.evidence import keep_evidence
+from fault_tests.experiment.plan import LinearizableMix, LinearizablePlan, LoadPlan
+from fault_tests.experiment.verdict import judge
+from fault_tests.guests.cluster import DEADLINE_MS, INSTALL, GuestCluster, wait_for
+from fault_tests.guests.guest import ISOLATED, PATIENCE_SECONDS, create_network, isolate, on_host
+from fault_tests.guests.scenarios import SCENARIOS, restore
+from fault_tests.workloads.clients import LoadClient
+from fault_tests.workloads.linearizable_workers import LinearizableWorker
+from fault_tests.workloads.workers import running, working
+from zdynamo.console import WrongUsage, note
+
+LOAD = LoadPlan(workers=4, rate=8, strict=0.25, lww=0.25, keys=20, sets=4, archive=200)
+LINEARIZABLE_LOAD = LinearizablePlan(workers=2, rate=6, mix=LinearizableMix(put=20, compare_and_delete=20))
+WRITES_PER_SCENARIO = 20  # Ordinary writes that the healthy cluster acknowledges before each scenario.
+UNSYNCED_MS = 1_000  # The default of `storage.flush_interval_ms`.
+
+
+class Options(Struct):
+    only: Annotated[Sequence[str], "scenarios to run", {"choices": SCENARIOS, "metavar": "NAME"}] = tuple(SCENARIOS)
+    checkout: Annotated[Path, "checkout to install in the guests (default: this one)"] = ROOT
+    cache: Annotated[str, "directory for the guests' image", {"metavar": "PATH"}] = "/var/cache/zdynamo-machines"
+    seed: Seed = field(default_factory=random_seed)
+
+
+class Result(CheckedResult):
+    acknowledged: int  # Ordinary writes that must survive.
+    unsynced: int  # Further ones, which a power cut was allowed to lose.
+    linearizable: int  # Successful calls.
+
+
+def run(options: Options) -> Result:
+    cache = Path(options.cache).resolve()
+    if ISOLATED not in os.environ:
+        build_image(cache, options.checkout)
+        isolate()
+    create_network(cache / "debian")
+    with run_folder("machines") as logs, ExitStack() as on_failure:
+        cluster = GuestCluster(cache, logs)
+        on_failure.callback(keep_evidence, cluster.recorder.lines, logs, is_temporary=True)
+        on_failure.callback(cluster.save_logs)
+        announce(cluster, "deploying three machines")
+        cluster.deploy()
+        run_scenarios(cluster, options)
+        result = judge_run(cluster.recorder.lines, cluster.shared_cuts)
+        if result.holds:
+            on_failure.pop_all()
+    return result
+
+
+def show(result: Result) -> None:
+    print(f"{result.acknowledged:,} ordinary writes and {result.linearizable:,} linearizable calls were checked")
+    print(
+        f"{result.unsynced:,} further writes fell into the last second before a power cut, and were allowed to be lost"
+    )
+
+
+def build_image(cache: Path, checkout: Path) -> None:
+    if os.geteuid() != 0 or os.uname().machine != "x86_64" or not Path("/etc/debian_version").exists():
+        raise WrongUsage("the guests need root on Debian for x86-64: run this with sudo on such a machine")
+    note(f"updating the image in {cache}, which takes several minutes the first time")
+    cache.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if not (cache / "cluster.key").exists():
+        run_zdynamo("keygen", cache / "cluster.key")
+    script = Path(__file__).parent / "guests" / "build-image"
+    on_host(shlex.join(map(str, (script, cache, checkout, INSTALL))) + " >&2")
+
+
+def announce(cluster: GuestCluster, step: str) -> None:
+    note(f"{cluster.recorder.now_ms() / 1000:4.0f} s  {step}")
+
+
+def run_scenarios(cluster: GuestCluster, options: Options) -> None:
+    """Run the scenarios under load, and record the final values, also after a restore of any backup."""
+    recorder = cluster.recorder
+    with ExitStack() as stack:
+        shared, *clients = (
+            stack.enter_context(closing(LoadClient(f"client-{number}", cluster.addresses, DEADLINE_MS)))
+            for number in range(1 + LINEARIZABLE_LOAD.workers)
+        )
+        db = shared.client
+        db.create_bucket(history.STRICT, pr=2, pw=2)
+        db.create_bucket(history.LWW, conflict="lww")
+        db.create_bucket(history.LINEARIZABLE, consistency="linearizable")
+        recorder.add(history.LinearizableHeader(list(asdict(LINEARIZABLE_LOAD.mix))))
+        workers = [
+            LinearizableWorker(number, client, recorder, LINEARIZABLE_LOAD, DEADLINE_MS, options.seed)
+            for number, client in enumerate(clients)
+        ]
+        with running(workers), working(LOAD, [shared], recorder, options.seed):
+            for name in (name for name in SCENARIOS if name in options.only):
+                wait_for_writes(recorder)
+                announce(cluster, name)
+                SCENARIOS[name](cluster)
+                cluster.wait_until_healthy()
+        announce(cluster, "reading all keys")
+        workers[0].read_final_values()
+        converge(db, history.written_keys(recorder.lines), recorder, PATIENCE_SECONDS)
+        if "backup" in options.only:
+            announce(cluster, "restoring the backup")
+            restore(cluster)
+            recorder.add(history.RestoreStart())
+            workers[0].read_final_values()
+            read_restored_keys(db, recorder, quorum=REPLICAS)
+
+
+def wait_for_writes(recorder: history.Recorder) -> None:
+    required = recorder.acknowledged() + WRITES_PER_SCENARIO
+    wait_for(lambda: recorder.acknowledged() >= required, "the healthy cluster acknowledged too few writes")
+
+
+def judge_run(lines: Sequence[history.Line], shared_cuts: Sequence[history.FaultRecord]) -> Result:
+    """Apply the checks of the chaos tests.
+
+    If several machines lose power, each can lose "the node's writes of one `storage.flush_interval_ms`"
+    (docs/durability.md). Those ordinary writes therefore count as having an unknown outcome.
+    """
+    checked = list(lines)
+    unsynced = 0
+    for index, line in enumerate(lines):
+        if not isinstance(line, history.Call) or line.kind == "get" or line.outcome != "ok":
+            continue
+        if any(cut.at_ms - UNSYNCED_MS <= line.end_ms and line.begin_ms <= cut.ended_ms for cut in shared_cuts):
+            checked[index] = replace(line, outcome="unknown")
+            unsynced += 1
+    verdict = judge(checked)
+    linearizable = sum(verdict.linearizable.succeeded.values()) if verdict.linearizable else 0
+    return Result(verdict.acknowledged, unsynced, linearizable, problems=verdict.violations)
