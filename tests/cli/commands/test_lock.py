@@ -75,6 +75,21 @@ def test_the_command_receives_a_rising_token_and_its_arguments_unchanged(lock, c
     assert json.loads(second.stdout) == {"key": "token", "token": tokens[1], "exit_code": 0, "lost": False}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("locale", [{}, {"LC_CTYPE": "C"}, {"LC_CTYPE": "C.UTF-8"}], ids=str)
+def test_commands_receive_the_environment_of_the_caller(linearizable, client, tmp_path, locale):
+    environment = {"PATH": os.defpath, "ZDYNAMO_NODES": linearizable.address("a"), **locale}
+    client.put("watched", 1)
+
+    def variables(*command):
+        lines = subprocess.check_output(command, env=environment, cwd=tmp_path, text=True).splitlines()
+        return {line for line in lines if not line.startswith("ZDYNAMO_FENCING_TOKEN=")}
+
+    program = sys.executable, "-m", "zdynamo"
+    assert variables(*program, "lock", "locale", "--bucket=exact", "--", "env") == variables("env")
+    assert variables(*program, "watch", "watched", "--count=1", "--exec=env") == variables("sh", "-c", "env")
+
+
 def test_nodes_started_under_a_lock_ignore_the_token():
     assert "ZDYNAMO_FENCING_TOKEN" in CLIENT_ENVIRONMENT
 
