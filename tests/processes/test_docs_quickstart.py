@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from harness.cluster import wait_until
 from support.cli import ENVIRONMENT
 from support.local import Local, local
 
+from zdynamo.console import FAILED
 from zdynamo.devtools.local_cluster import free_ports
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "quickstart.md"
@@ -90,7 +92,11 @@ def test_the_command_line_guide_prints_the_documented_output(
     terminal_1: Local, first_port: int, tmp_path: Path
 ) -> None:
     blocks = re.findall(r"^```bash\n(.*?)^```$", COMMAND_LINE.read_text(), re.DOTALL | re.MULTILINE)
+    day = datetime.now(UTC).date()
 
     assert len(blocks) > 10
     for block in blocks:
         assert shell_output_matches(block, tmp_path, first_port), block
+    [nightly] = [block for block in blocks if "$(date" in block]
+    repeated = run(nightly.splitlines()[0].removeprefix("$ "), tmp_path, first_port)
+    assert repeated == ("", FAILED) or datetime.now(UTC).date() != day

@@ -1,6 +1,7 @@
 """The clients under gevent, gunicorn and uvicorn. WEB_REQUESTS and WEB_NODES set the size of the test."""
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -11,6 +12,7 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from harness.cluster import wait_until
 from support.cli import ENVIRONMENT
 from support.deadlines import SETUP_MS
 from support.local import local
@@ -19,6 +21,7 @@ from zdynamo import Client
 from zdynamo.devtools.local_cluster import free_ports
 
 PROGRAMS = Path(__file__).parent / "programs"
+WATCH_GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "watch.md"
 REQUESTS = int(os.environ.get("WEB_REQUESTS", "100"))
 NODES = int(os.environ.get("WEB_NODES", "1"))
 CONCURRENCY = 50
@@ -73,6 +76,27 @@ def test_an_application_serves_concurrent_requests_without_an_error(cluster, env
     assert "Traceback" not in logged
     assert bodies == paths
     assert cluster.json("get", server, "--bucket=locks")["value"] == REQUESTS
+
+
+@pytest.mark.parametrize("worker", ["sync", "gevent"])
+def test_the_feature_flags_of_the_guide_change_in_a_preloaded_worker(cluster, environment, tmp_path, worker):
+    recipe = re.search(r"```python\n(.*?)```", WATCH_GUIDE.read_text(), re.DOTALL)[1]
+    view = "def wsgi(_, respond):\n    respond('200 OK', [])\n    return [str(flags['search']).encode()]\n"
+    (tmp_path / "flags.py").write_text(recipe.replace("127.0.0.1:7400", cluster.addresses[0]) + view)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        address = listening.getsockname()
+        options = "--preload", f"--bind=fd://{listening.fileno()}", f"--worker-class={worker}"
+        command = [sys.executable, "-m", "gunicorn", "flags:wsgi", *options]
+        process = subprocess.Popen(command, env=environment, cwd=tmp_path, pass_fds=[listening.fileno()])
+
+    with process, Client(*cluster.addresses, deadline_ms=SETUP_MS) as db:
+        try:
+            assert fetch(address, "/") == "True"
+            for value in False, True:
+                db.put("search", value, bucket="flags")
+                wait_until(lambda value=value: fetch(address, "/") == str(value))
+        finally:
+            process.terminate()
 
 
 @pytest.mark.parametrize("patching", ["early", "late"])
