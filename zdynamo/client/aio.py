@@ -12,11 +12,13 @@ from zdynamo.client.api import convergent, linearizable, operations, ranges
 from zdynamo.client.api.buckets import drop, settings, usage
 from zdynamo.client.api.leases import TTL_MS, LockRequests
 from zdynamo.client.api.listing import Listing
+from zdynamo.client.api.lock_queue import Wake
 from zdynamo.client.api.operations import P, documented
 from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, AnyEvent, scope_of
 from zdynamo.client.base import BaseClient, Untyped
+from zdynamo.client.cleanup import wait_for_cleanups
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.loop_delivery import LoopDelivery
 from zdynamo.client.locks import AsyncLock
@@ -181,7 +183,17 @@ class AsyncClient(BaseClient[V, N]):
         return AsyncWatch(self, scope_of(key, prefix, bucket, r, pr, keys_max), known, resolver)
 
     async def close(self) -> None:
-        """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat."""
+        """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat.
+
+        If the client is still freeing an abandoned lock, it waits for that for at most its `deadline_ms`.
+        """
+        try:
+            await asyncio.sleep(0)  # A task that has just been cancelled starts its cleanup.
+            await self._run(wait_for_cleanups(self))
+        finally:
+            await self._close_now()
+
+    async def _close_now(self) -> None:
         self._closed = True
         try:
             await asyncio.to_thread(self._shut_down)
@@ -194,15 +206,35 @@ class AsyncClient(BaseClient[V, N]):
     async def __aexit__(self, *_: object) -> None:
         await self.close()
 
-    async def _run(self, steps: StepsTo[T]) -> T:
+    async def _run(self, steps: StepsTo[T], sleep: Callable[[float], Awaited[None]] | None = None) -> T:
         """Run a multi-step operation and return its result."""
         outcome = None
         try:
             while True:
                 step = steps.send(outcome)
-                outcome = await (asyncio.sleep(step.ms / 1000) if isinstance(step, Pause) else self._wait(step))
+                outcome = await ((sleep or self._sleep)(step.ms) if isinstance(step, Pause) else self._wait(step))
         except StopIteration as ended:
             return cast("T", ended.value)
+
+    async def _sleep(self, for_ms: float) -> None:
+        await asyncio.sleep(for_ms / 1000)
+
+    def _new_sleep(self) -> tuple[Callable[[float], Awaited[None]], Wake]:
+        """Return a sleep function for `_run`, and a function that ends its current or next sleep."""
+        loop = asyncio.get_running_loop()
+        woken = asyncio.Event()
+
+        async def sleep(for_ms: float) -> None:
+            timer = loop.call_later(for_ms / 1000, woken.set)
+            await woken.wait()
+            woken.clear()
+            timer.cancel()
+
+        def wake() -> None:
+            with suppress(RuntimeError):  # The event loop is closed.
+                loop.call_soon_threadsafe(woken.set)
+
+        return sleep, wake
 
     def _run_in_background(self, steps: Steps) -> Callable[[], None]:
         """Run the steps in a new task, and return a function that cancels the task from any thread."""

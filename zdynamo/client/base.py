@@ -151,7 +151,7 @@ class BaseClient(Generic[V, N]):
         return {**self._unopened(), "_context": None, "_tracing": bool(self._tracing)}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state)
+        vars(self).update(state, _turns=Turns())  # In the pickle of an earlier release, it has no queues.
         self._bucket, self._parent = vars(self).pop("_bucket", DEFAULT_BUCKET), None
         self._type = vars(self).pop("_type", None)
 
@@ -206,6 +206,10 @@ class BaseClient(Generic[V, N]):
         if self._spans is not None:
             self._spans.cancel(submission)
         driver.submit(Cancelled(submission))
+
+    def _caller_token(self) -> bytes:
+        """Return the access token of a gateway's current caller. If it is empty, the client's token applies."""
+        return b""
 
     def _open_spans(self) -> "CallSpans":
         from zdynamo.client.tracing import CallSpans

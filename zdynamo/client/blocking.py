@@ -20,6 +20,7 @@ from zdynamo.client.api.update import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.api.watching import KEYS_MAX, scope_of
 from zdynamo.client.base import BaseClient, Untyped
+from zdynamo.client.cleanup import wait_for_cleanups
 from zdynamo.client.engine.calls import Submission, T
 from zdynamo.client.io.completions import wait_for_outcome
 from zdynamo.client.io.futures import CallFuture
@@ -277,10 +278,14 @@ class Client(BaseClient[V, N]):
         """Close the client. Pending and later calls fail, watches end, and locks are not renewed. Safe to repeat.
 
         The callbacks of completed calls finish first, unless a callback is the caller or none finishes for 7 seconds.
+        If the client is still freeing an abandoned lock, it waits for that for at most its `deadline_ms`.
         """
         if isinstance(driver := self._drivers.get(os.getpid()), IoThread):
             driver.wait_for_callbacks()  # First, because they may call the client.
-        self._shut_down()
+        try:
+            self._run(wait_for_cleanups(self))
+        finally:
+            self._shut_down()
 
     def __enter__(self) -> Self:
         return self
@@ -351,7 +356,7 @@ class Client(BaseClient[V, N]):
     def _sleep(self, for_ms: float) -> None:
         time.sleep(for_ms / 1000)
 
-    def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: int) -> None:
+    def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: float) -> None:
         with suppress(Empty):
             wake_ups.get(timeout=min(for_ms, LOCK_WAIT_MS_MAX) / 1000)
 

@@ -1,28 +1,33 @@
-"""The lock objects of both clients. They run the steps of `api/leases.py`."""
+"""The lock objects of both clients. They run the steps of `api/leases.py`.
+
+An exception can arrive at any point, from a signal handler or a cancellation. No step handles it. Instead,
+`BaseLock._end` runs whenever `acquire` raises, `release` is left or a `with` block has ended. It ends the lease, which
+stops its renewal, and frees the lock in the background if that is still necessary.
+"""
 
 import logging
 import os
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from typing import Any, Protocol, Self
+from functools import partial
+from typing import Any, Self
+from weakref import ref
 
-from zdynamo.client.api.leases import Lease, LockRequests
+from zdynamo.client.api.leases import Acquisition, Lease, LockRequests
 from zdynamo.client.api.linearizable import check_range
+from zdynamo.client.api.lock_queue import Wake
 from zdynamo.client.api.update import Steps
 from zdynamo.client.api.validation import Duration
+from zdynamo.client.base import BaseClient
+from zdynamo.client.block_exit import BlockExit
+from zdynamo.client.cleanup import start_cleanup
 from zdynamo.errors import LockLost, RequestError, ZdynamoError
 from zdynamo.protocol.linearizable import INTEGER_MAX
+from zdynamo.system.greenlets import new_queue
 
-
-class StepRunner(Protocol):
-    """The methods of a client that a lock needs."""
-
-    _closed: bool
-
-    def _run(self, steps: Steps) -> Any: ...
-
-    def _run_in_background(self, steps: Steps) -> Callable[[], None]: ...
+Block = ref[Any]  # It dies when a `with` block ends. See `BlockExit`.
 
 
 class BaseLock:
@@ -30,12 +35,17 @@ class BaseLock:
 
     _stop_renewal: Callable[[], None] | None = None  # Set once the lease is renewed in the background.
 
-    def __init__(self, client: StepRunner, requests: LockRequests, *, auto_renew: bool, token: int | None) -> None:
-        self._client = client
+    def __init__(self, client: BaseClient, requests: LockRequests, *, auto_renew: bool, token: int | None) -> None:
+        self._client: Any = client  # A `Client` or an `AsyncClient`, whose modules import this one.
         self._requests = requests
         self._auto_renew = auto_renew
         self._lease = None if token is None else Lease(check_range("token", token, 1, INTEGER_MAX), requests.now_ms)
         self._holder_pid = os.getpid()
+        self._acquisition: Acquisition | None = None  # That of `_lease`.
+        self._blocks: dict[int, Block] = {}  # By thread, the block that is about to be entered.
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_acquisition": None, "_blocks": {}}
 
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Warn that the lock can no longer be released. Renewal continues, because the program may rely on it."""
@@ -75,18 +85,44 @@ class BaseLock:
         """Return the end of the lease on the monotonic clock, or None if the lock is not held."""
         return self._lease.valid_until_ms if self._lease and self.held else None
 
-    def _acquire(self) -> Steps:
+    @property
+    def _caller(self) -> tuple[int, bytes]:
+        """The process and the access token. Waiters share a queue only if they have both in common."""
+        return os.getpid(), self._client._caller_token()
+
+    def _begin(self, wake: Wake, *, is_entering: bool) -> Acquisition:
+        """Return a new acquisition. If a `with` statement is entering the lock, it ends with that block."""
+        acquisition = self._requests.begin(wake, self._caller)
+        acquisition.pid = os.getpid()
+        block = self._blocks.pop(threading.get_ident(), None)
+        if is_entering and block and block():  # A variable with the result could outlive the block, in a traceback.
+            acquisition.block = ref(block(), lambda _: self._on_block_end(acquisition))
+        return acquisition
+
+    def _on_block_end(self, acquisition: Acquisition) -> None:
+        if not (acquisition.lease and acquisition.lease.is_released):
+            self._end(acquisition)
+
+    def _end(self, acquisition: Acquisition | None) -> None:
+        """End an acquisition of this process. If an exception interrupts this method, a further call completes it."""
+        if acquisition and acquisition.pid == os.getpid():
+            start_cleanup(self._client, self._requests.end(acquisition))
+            acquisition.pid = acquisition.block = None
+
+    def _acquire(self, acquisition: Acquisition) -> Steps:
         if self.held:
             raise RuntimeError(f"{self._requests.name} is already held and is not reentrant: release it first")
         lease = self._own_lease
         if lease and lease.valid_until_ms is None and not (lease.is_released or lease.loss):  # From `token=`.
             yield from self._requests.renew(lease)
+            acquisition.lease = lease  # It has no put, so no cleanup deletes the key, which another process may use.
         else:
             if lease and lease.is_released:  # After a failed release, this object would wait for its own lease.
                 with suppress(RequestError):
                     yield from self._requests.release(lease)
-            lease = yield from self._requests.acquire()
+            lease = yield from self._requests.acquire(acquisition)
             self._lease, self._holder_pid = lease, os.getpid()
+        self._acquisition = acquisition
         if self._auto_renew:
             self._stop_renewal = self._client._run_in_background(self._requests.keep_renewed(lease))
 
@@ -100,7 +136,7 @@ class BaseLock:
         if lease := self._own_lease:
             if self._stop_renewal and not lease.is_released:
                 self._stop_renewal()
-            yield from self._requests.release(lease)
+            yield from self._requests.release(lease, self._caller)
 
     def _wait_lost(self, timeout_ms: Duration | None, margin_ms: Duration) -> Steps:
         lease = self._own_lease
@@ -117,16 +153,27 @@ class Lock(BaseLock):
     def acquire(self) -> None:
         """Wait for the lock, for at most `wait_ms` plus the requests in progress. With `token=`, renew that lease.
 
-        A free lock may first be left to a client that has waited longer, which adds at most a second.
+        A free lock may first be left to a client that has waited longer, which adds at most a second. After any
+        exception, the lease is not renewed, and the client frees a lock that this call may have taken.
 
         Raises:
             LockTimeout: Another client still holds the lock.
             LockLost: The responses took longer than `ttl_ms`, or the lease of `token=` has ended.
             Refused: The bucket is not linearizable.
-            RequestError: The cluster was unavailable. If `may_be_applied` is true, the lock may be taken for `ttl_ms`.
+            RequestError: The cluster was unavailable. If `may_be_applied` is true, the lock may still be taken.
             RuntimeError: This object already holds the lock.
         """
-        self._client._run(self._acquire())
+        self._run_acquire()
+
+    def _run_acquire(self, *, is_entering: bool = False, sleep: Callable[[float], None] | None = None) -> None:
+        wake_ups = new_queue()
+        sleep = sleep or partial(self._client._sleep_until_woken, wake_ups)
+        acquisition = self._begin(partial(wake_ups.put, None), is_entering=is_entering)
+        try:
+            self._client._run(self._acquire(acquisition), sleep)
+        except BaseException:
+            self._end(acquisition)
+            raise
 
     def renew(self) -> None:
         """Extend the lease to `ttl_ms` from now.
@@ -142,9 +189,13 @@ class Lock(BaseLock):
 
         Raises:
             LockLost: The lease had ended, so the lock may not have protected all of the preceding work.
-            RequestError: The request failed. Call `release` again, or the lock stays taken until the lease expires.
+            RequestError: The request failed. The client retries in the background, except with `token=`.
         """
-        self._client._run(self._release())
+        acquisition = self._acquisition
+        try:
+            self._client._run(self._release())
+        finally:
+            self._end(acquisition)
 
     def wait_lost(self, timeout_ms: Duration | None = None, *, margin_ms: Duration = 0) -> bool:
         """Wait while the lock is held. Any thread may call this method.
@@ -164,9 +215,10 @@ class Lock(BaseLock):
         return bool(self._client._run(self._wait_lost(timeout_ms, margin_ms)))
 
     def __enter__(self) -> Self:
-        self.acquire()
+        self._run_acquire(is_entering=True)
         return self
 
+    @BlockExit
     def __exit__(self, error_type: object, *_: object) -> None:
         with suppress(ZdynamoError) if error_type else nullcontext():
             self.release()
@@ -176,8 +228,17 @@ class AsyncLock(BaseLock):
     """A `Lock` for `async with`, from `AsyncClient.lock`. A task renews the lease, so do not block the event loop."""
 
     async def acquire(self) -> None:
-        """Wait for the lock, like `Lock.acquire`. After a cancellation, the lock may be taken for `ttl_ms`."""
-        await self._client._run(self._acquire())
+        """Wait for the lock, like `Lock.acquire`. After a cancellation, the client frees the lock."""
+        await self._run_acquire()
+
+    async def _run_acquire(self, *, is_entering: bool = False) -> None:
+        sleep, wake = self._client._new_sleep()
+        acquisition = self._begin(wake, is_entering=is_entering)
+        try:
+            await self._client._run(self._acquire(acquisition), sleep)
+        except BaseException:
+            self._end(acquisition)
+            raise
 
     async def renew(self) -> None:
         """Extend the lease, like `Lock.renew`."""
@@ -185,16 +246,26 @@ class AsyncLock(BaseLock):
 
     async def release(self) -> None:
         """Release the lock, like `Lock.release`."""
-        await self._client._run(self._release())
+        acquisition = self._acquisition
+        try:
+            await self._client._run(self._release())
+        finally:
+            self._end(acquisition)
 
     async def wait_lost(self, timeout_ms: Duration | None = None, *, margin_ms: Duration = 0) -> bool:
         """Wait while the lock is held, like `Lock.wait_lost`."""
         return bool(await self._client._run(self._wait_lost(timeout_ms, margin_ms)))
 
+    def _on_block_end(self, acquisition: Acquisition) -> None:
+        """Let `__aexit__` start first, because the statement drops that method before it awaits the coroutine."""
+        with suppress(RuntimeError):  # No event loop is running, so no task renews the lease.
+            self._client._delivery().loop.call_soon(super()._on_block_end, acquisition)
+
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        await self._run_acquire(is_entering=True)
         return self
 
+    @BlockExit
     async def __aexit__(self, error_type: object, *_: object) -> None:
         with suppress(ZdynamoError) if error_type else nullcontext():
             await self.release()

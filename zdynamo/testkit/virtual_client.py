@@ -141,7 +141,7 @@ class VirtualClient(Client):
     def _sleep(self, for_ms: float) -> None:
         self._simulation.run(math.ceil(for_ms))
 
-    def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: int) -> None:
-        simulation, end_ms = self._simulation, self._now_ms() + for_ms
+    def _sleep_until_woken(self, wake_ups: "SimpleQueue[None]", for_ms: float) -> None:
+        simulation, end_ms = self._simulation, self._now_ms() + math.ceil(for_ms)
         while wake_ups.empty() and simulation.time_ms < end_ms:
             simulation.run(min(simulation.tick_ms, end_ms - simulation.time_ms))

@@ -1,6 +1,7 @@
 """Clients take turns at a lock. They run in virtual time against a table of keys, with a fixed round trip."""
 
 import heapq
+from functools import partial
 from itertools import count
 from random import Random
 
@@ -9,6 +10,7 @@ import pytest
 from zdynamo import errors
 from zdynamo.client.api.fairness import Waiter
 from zdynamo.client.api.leases import LockRequests
+from zdynamo.client.api.lock_queue import STALL_MS
 from zdynamo.client.api.lock_turns import LOCKS_MAX, Turns
 from zdynamo.client.api.update import Pause
 from zdynamo.protocol.client import Absent, ConditionFailed, Found, Get, Mutated, SiblingValue
@@ -18,6 +20,8 @@ from zdynamo.protocol.linearizable import version_context
 class Clients:
     def __init__(self, round_trip_ms=2):
         self.now_ms = 0
+        self.requests = 0
+        self._running = None
         self.keys = {}  # The version, the value and the expiry time.
         self._round_trip_ms = round_trip_ms
         self._random, self._numbers, self._events = Random(0), count(1), []
@@ -26,14 +30,19 @@ class Clients:
         """Acquire the lock, hold it and release it. Return the time spent waiting."""
         clock, started_ms = lambda: self.now_ms, self.now_ms
         lock = LockRequests("job", "locks", 60_000, wait_ms, "", 5_000, clock, self._random.random, turns)
-        lease = yield from lock.acquire()
+        acquisition = lock.begin(wake=partial(self._wake, self._running))
+        try:
+            lease = yield from lock.acquire(acquisition)
+        except errors.LockTimeout:
+            yield from lock.end(acquisition)
+            raise
         waited_ms = self.now_ms - started_ms
         yield Pause(hold_ms)
         yield from lock.release(lease)
         return waited_ms
 
-    def loop(self, hold_ms, wait_ms=None):
-        turns = Turns()
+    def loop(self, hold_ms, wait_ms=None, turns=None):
+        turns = turns or Turns()
         while True:
             try:
                 yield from self.turn(hold_ms, turns, wait_ms)
@@ -48,6 +57,7 @@ class Clients:
         self.start(main, after_ms)
         while True:
             self.now_ms, _, steps, outcome = heapq.heappop(self._events)
+            self._running = steps
             try:
                 step = steps.send(outcome)
             except StopIteration as ended:
@@ -62,7 +72,14 @@ class Clients:
     def advance(self, for_ms):
         self.run(Pause(each) for each in [for_ms])
 
+    def _wake(self, steps):
+        for index, (_, number, paused, outcome) in enumerate(self._events):
+            if paused is steps and outcome is None:
+                self._events[index] = self.now_ms, number, steps, None
+        heapq.heapify(self._events)
+
     def _execute(self, request):
+        self.requests += 1
         self.keys = {key: entry for key, entry in self.keys.items() if entry[2] > self.now_ms}
         version, value, _ = self.keys.get(request.key, (0, b"", 0))
         context = version_context(version, request.key)
@@ -141,6 +158,44 @@ def test_the_reservation_of_a_dead_waiter_delays_a_single_attempt_but_does_not_f
     clients.advance(150)
 
     assert 1_000 <= clients.run(clients.turn(0, turns, wait_ms=0)) < 1_300
+
+
+def test_the_waiters_of_one_client_take_their_turns_in_order_without_idle_time_or_many_polls():
+    clients, turns = Clients(), Turns()
+    for _ in range(300):
+        clients.start(clients.turn(5, turns))
+
+    waited_ms = clients.run(clients.turn(0, turns))
+
+    assert 300 * 9 <= waited_ms < 300 * 10  # A turn takes 5 ms and two round trips.
+    assert clients.requests < 300 * 4 and not turns.queues
+
+
+def test_a_client_gets_a_turn_although_300_tasks_of_another_keep_taking_the_lock():
+    clients, turns = Clients(), Turns()
+    for _ in range(300):
+        clients.start(clients.loop(20, turns=turns))
+
+    assert max(clients.run(clients.turn(0, wait_ms=5_000), after_ms=300) for _ in range(3)) < 1_500
+
+
+def test_each_queued_waiter_keeps_its_own_time_limit():
+    clients, turns = Clients(), Turns()
+    clients.start(clients.turn(1_000))
+    clients.start(clients.loop(0, wait_ms=500, turns=turns))
+
+    with pytest.raises(errors.LockTimeout):
+        clients.run(clients.turn(0, turns, wait_ms=100))
+
+    assert clients.now_ms == 102
+    assert clients.run(clients.turn(0, turns)) < 1_200
+
+
+def test_a_stalled_waiter_delays_its_queue_only_once():
+    clients, turns = Clients(), Turns()
+    next(clients.turn(0, turns))
+
+    assert [clients.run(clients.turn(0, turns, wait_ms=10_000)) for _ in range(2)] == [STALL_MS + 2, 2]
 
 
 def test_a_client_forgets_the_least_recently_acquired_lock():

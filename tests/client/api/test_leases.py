@@ -21,6 +21,7 @@ from zdynamo.protocol.linearizable import version_context
 
 ID = bytes(16)
 GRANTED = Mutated(ID, 7, 1)
+DELETED = Mutated(ID, 0, 1)
 TAKEN = ConditionFailed(ID, version_context(9, b"key"))
 HELD = Found(ID, version_context(9, b"key"), (SiblingValue("text/plain", b"ada", 0, 60_000),))
 FREE = Absent(ID, version_context(0, b"key"))
@@ -58,7 +59,7 @@ class Holder:
             assert not remaining
 
     def acquire(self, *script) -> Lease:
-        return self.run(self.requests.acquire(), *script)
+        return self.run(self.requests.acquire(self.requests.begin()), *script)
 
     @property
     def operations(self) -> list[str]:
@@ -137,18 +138,23 @@ def test_a_waiter_reads_once_more_when_its_wait_ends():
 
 def test_a_waiter_outlasts_an_outage_and_its_own_unknown_write():
     outage = [NO_QUORUM, NoNodeReached(("a",)), DeadlinePassed(5_000, 1, "", is_read=True), Refused(ID, "later", True)]
+    holder = Holder()
 
-    assert Holder().acquire(UNKNOWN, *outage, HELD, *UNRESERVED, GRANTED).token == 7
+    lease = holder.acquire(UNKNOWN, *outage, Mutated(ID, 5, 1), DELETED, *outage, HELD, *UNRESERVED, GRANTED)
+
+    deletions = [(call.request.version, call.replaces) for call in holder.calls[1:7]]
+    assert (lease.token, deletions) == (7, [(0, holder.calls[0])] * 5 + [(5, None)])
 
 
 @pytest.mark.parametrize(
     ("script", "error", "may_be_applied"),
     [
-        ([UNKNOWN, HELD], errors.OutcomeUnknown, True),
+        ([UNKNOWN, TAKEN, HELD], errors.LockTimeout, False),
+        ([UNKNOWN, GRANTED, NO_QUORUM], errors.OutcomeUnknown, True),
         ([UNKNOWN, NO_QUORUM], errors.OutcomeUnknown, True),
         ([UNKNOWN, Refused(ID, "never")], errors.Refused, True),
         ([TAKEN, NO_QUORUM], errors.QuorumNotMet, False),
-        ([NO_QUORUM, HELD], errors.LockTimeout, False),
+        ([NO_QUORUM, TAKEN, HELD], errors.LockTimeout, False),
         ([Refused(ID, "never")], errors.Refused, False),
         ([NoNodeReached(("a",))], errors.Unreachable, False),
     ],

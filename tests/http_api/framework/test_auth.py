@@ -92,6 +92,26 @@ def test_changing_a_bucket_needs_write_access_to_all_buckets(http: Http) -> None
     assert http.ask("POST", f"{path}/locks/a", headers=limited).status == 200
 
 
+def test_waiters_and_cleanups_of_a_lock_have_the_permissions_of_their_own_tokens(http: Http) -> None:
+    path, writer = "/v1/buckets/jobs/locks/a", bearer(token(reads=("*",), writes=("*",)))
+    http.ask("PUT", "/v1/buckets/jobs", {"consistency": "linearizable"}, writer)
+    client = http.state.client
+
+    async def start_waiter() -> asyncio.Task[HttpResponse]:
+        waiter = asyncio.create_task(ask(http.app, "POST", f"{path}?wait_ms=60s&ttl_ms=1h", b"", writer))
+        while not client._turns.queues:
+            await asyncio.sleep(0)
+        return waiter
+
+    http.run(start_waiter()).cancel()
+    fence = http.ask("POST", f"{path}?wait_ms=60s", headers=writer).json["token"]  # The cleanup was allowed.
+    waiter = http.run(start_waiter())
+
+    assert http.ask("POST", f"{path}?wait_ms=60s", headers=bearer(token(reads=("*",)))).status == 403
+    assert http.ask("DELETE", f"{path}?fence={fence}", headers=writer).status == 204
+    assert http.run(asyncio.wait_for(waiter, timeout=None)).status == 200
+
+
 def test_updating_a_map_needs_write_access_to_its_bucket(http: Http) -> None:
     path, reader, writer = "/v1/buckets/users/keys/a", token(reads=("*",)), token(writes=("users",))
     http.ask("PUT", "/v1/buckets/users", {"conflict": "map"}, bearer(token(writes=("*",))))

@@ -10,6 +10,7 @@ from support.deadlines import SETUP_MS, growing_deadline
 from support.failing_node import no_majority, no_response, node_failing_within, unknown
 from support.http_server import http_server
 
+from zdynamo.client.cleanup import wait_for_cleanups
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.http.routes.locks import WAITERS_MAX
 
@@ -242,6 +243,7 @@ def test_a_lock_that_is_acquired_for_a_disconnected_client_is_released(http, sen
     http.run(http.app({**scope, "headers": []}, receive, record))
 
     assert "connection closed" in json.loads(sent[1]["body"])["error"]["message"]
+    http.run(http.state.client._run(wait_for_cleanups(http.state.client)))
     assert send("GET", "/keys/gone").status == 404
 
 
@@ -309,7 +311,7 @@ def test_invalid_input_gets_400_and_writes_nothing(send, method, path, body, hea
 @growing_deadline
 def test_503_means_not_applied_and_504_unknown(failure, method, path, status, deadline_ms=200):
     with node_failing_within(deadline_ms, failure) as address, asyncio.Runner() as runner:
-        client = LoopClient(address)
+        client = LoopClient(address, deadline_ms=deadline_ms)
         response = Http(runner, client, address).ask(method, f"{BUCKET}{path}?timeout_ms={deadline_ms}")
         runner.run(client.close())
 

@@ -77,7 +77,7 @@ class Waiter:
         return self.is_deferring
 
     def leave(self) -> Steps:
-        """Delete this waiter's reservation. That of a cancelled wait expires instead."""
+        """Delete this waiter's reservation."""
         if version := self._version:
             self._version = 0
             yield from self._send(make_compare_and_delete(self._key, self._bucket, version=version))

@@ -3,19 +3,24 @@
 A lock is a key of a linearizable bucket, and its fencing token is the key's version. A node starts the TTL when it
 executes an acquisition or renewal, which is at some time after the request was first sent. The holder therefore counts
 the TTL from before that first send, never from a retry or from the response.
+
+A client deletes the key only on the condition of a token that its own put has received, so it never frees the lease of
+another holder.
 """
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Hashable
 from contextlib import suppress
 from typing import Any
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo import errors
 from zdynamo.client.api.fairness import Waiter
 from zdynamo.client.api.linearizable import make_compare_and_delete, make_compare_and_set
 from zdynamo.client.api.lock_holders import holder_of
+from zdynamo.client.api.lock_queue import Place, Wake
 from zdynamo.client.api.lock_turns import Turns
 from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.api.validation import Duration, check_duration, make_get
@@ -32,13 +37,15 @@ RENEWAL_PAUSE_MAX_MS = 1_000  # A sleep may not count the time in which the mach
 LOSS_POLL_MS = 20  # The longest delay before `wait_lost` notices a rejected renewal.
 HOLDER_READ_MS = 1_000  # A `LockTimeout` is raised without the holder if reading it takes longer.
 LATE_RENEWALS_MAX = 3  # An acquisition fails if this many renewals also take longer than the TTL.
+CLEANUP_MS_MAX = 60_000  # Nodes keep a receipt for this long. After a longer outage, an abandoned lease expires.
 
+ABANDONED = "an exception interrupted its acquisition or release"
 EXPIRED = "its lease expired before it was renewed"
 SUPERSEDED = "its key has expired, or another client has changed or deleted the key"
 
 
 class Lease:
-    """One acquisition of a lock. Invariant: once the lease has expired or ended, it never becomes valid again."""
+    """A holder's right to a lock. Invariant: once the lease has expired or ended, it never becomes valid again."""
 
     def __init__(self, token: int, now_ms: Callable[[], int]) -> None:
         self.token = token
@@ -70,6 +77,21 @@ class Lease:
     def lose(self, reason: str) -> None:
         if not self.is_released:
             self._loss = self._loss or reason
+
+
+class Acquisition(Struct):
+    """Everything that one call of `acquire` may leave behind, for `LockRequests.end`.
+
+    Invariant: each field is set before the step that it describes, so an exception at any point loses nothing.
+    """
+
+    waiter: Waiter
+    place: Place
+    put: Call[Any] | None = None  # Set while the key may have the value of this put.
+    token: int = 0  # The result of that put, once it is known.
+    lease: Lease | None = None
+    pid: int | None = None  # The process that has yet to end the acquisition.
+    block: object = None  # A weak reference that ends the acquisition together with its `with` block.
 
 
 class LockRequests:
@@ -110,21 +132,37 @@ class LockRequests:
         self._turns = turns or Turns()
         self._id = self._put.bucket, self._put.key
 
-    def acquire(self) -> Steps:
-        """Wait for the lock and return a `Lease` that has not expired. Raises: LockTimeout, LockLost, RequestError.
+    def begin(self, wake: Wake = lambda: None, caller: Hashable = None) -> Acquisition:
+        """Return a new acquisition. Pass it to `acquire`, and to `end` once it has failed or its lease is unused.
 
-        A write with an unknown outcome may have taken the lock, but its token cannot be told from another client's. The
-        caller then waits for that lease to expire like any other waiter.
+        Acquisitions with an equal `caller` share a queue.
         """
-        due_ms = self.now_ms() + self._wait_ms
         waiter = Waiter(*self._id, self._deadline_ms, self.now_ms, self._jitter)
+        return Acquisition(waiter, Place(self._turns.queues, (caller, self._id), wake))
+
+    def acquire(self, acquisition: Acquisition) -> Steps:
+        """Wait for the lock and return a `Lease` that has not expired. Raises: LockTimeout, LockLost, RequestError."""
+        due_ms = self.now_ms() + self._wait_ms
+        waiter = acquisition.waiter
+        place = acquisition.place
+        place.join(self.now_ms())
         unknown: errors.RequestError | None = None
+        failure: errors.RequestError | None = None
         is_first = True
         while True:
-            failure = None
             try:
-                if lease := (yield from self._attempt(waiter, is_first=is_first)):
+                yield from self._undo_put(acquisition, self._deadline_ms)
+                unknown = None
+                while delay_ms := place.delay_ms(due_ms, self.now_ms()):
+                    yield Pause(delay_ms)
+                is_only_try = is_first and not self._wait_ms
+                expects_free = is_only_try or not (place.queue.is_lock_taken or failure)
+                lease = yield from self._attempt(acquisition, expects_free=expects_free)
+                place.on_attempt(self.now_ms())
+                if lease:
+                    place.leave()
                     return lease
+                failure = None
             except errors.RequestError as error:
                 if not _is_transient(error) or (is_first and isinstance(error, errors.Unreachable)):
                     error.may_be_applied |= unknown is not None
@@ -135,6 +173,15 @@ class LockRequests:
                 yield from waiter.leave()
                 raise unknown or failure or (yield from self._timeout())
             yield Pause(min(left_ms if left_ms > 0 else math.inf, waiter.next_delay_ms()))
+
+    def end(self, acquisition: Acquisition) -> Steps:
+        """End an acquisition and its lease now. Return the calls that remove what it has written, which never raise."""
+        lease = acquisition.lease
+        if lease and not lease.is_released:
+            lease.lose(ABANDONED)
+            lease.is_loss_reported = True  # A `release` in a `finally` clause must not replace the exception.
+        acquisition.place.leave()
+        return self._clean_up(acquisition)
 
     def renew(self, lease: Lease) -> Steps:
         """Extend a lease by the TTL. Raises: LockLost; RequestError, after which the lease keeps its remaining time."""
@@ -168,10 +215,10 @@ class LockRequests:
             except errors.ZdynamoError:
                 yield Pause(min(interval_ms / 2, RENEWAL_RETRY_MS))
 
-    def release(self, lease: Lease) -> Steps:
+    def release(self, lease: Lease, caller: Hashable = None) -> Steps:
         """End a lease and delete the lock's key. If that ends early, a further call repeats the deletion.
 
-        Raises: LockLost, once; RequestError.
+        The first waiter in the queue of `caller` then tries immediately. Raises: LockLost, once; RequestError.
         """
         if lease.is_key_gone:
             return
@@ -182,6 +229,8 @@ class LockRequests:
         if loss != SUPERSEDED:  # The key outlives the holder's lease, so deleting it still shortens the next wait.
             outcome = yield self._call(self._deletion(lease.token))
         lease.is_key_gone |= loss == SUPERSEDED or isinstance(outcome, Mutated | ConditionFailed)
+        if queue := self._turns.queues.get((caller, self._id)):
+            queue.on_release()
         if isinstance(outcome, ConditionFailed) and lease.releases == 1:  # Else another attempt may have deleted it.
             loss = loss or SUPERSEDED
         if loss and not lease.is_loss_reported:
@@ -204,15 +253,35 @@ class LockRequests:
             yield Pause(min(remaining_ms - margin_ms, left_ms, LOSS_POLL_MS))
         return bool(lease.loss)
 
-    def _attempt(self, waiter: Waiter, *, is_first: bool) -> Steps:
+    def _clean_up(self, acquisition: Acquisition) -> Steps:
+        if not (acquisition.lease and acquisition.lease.is_key_gone):
+            with suppress(errors.ZdynamoError):  # The lease expires instead.
+                yield from self._undo_put(acquisition, min(self._deadline_ms + self._ttl_ms, CLEANUP_MS_MAX))
+        yield from acquisition.waiter.leave()
+
+    def _undo_put(self, acquisition: Acquisition, deadline_ms: int) -> Steps:
+        """Free the lock if the acquisition's put has taken it. Raises: RequestError.
+
+        To learn the token, send a write without any effect, the deletion of an absent key, under the put's request ID.
+        If the put was applied, its receipt supplies the response. Otherwise the new receipt keeps it from applying.
+        """
+        if acquisition.put and not acquisition.token:
+            inquiry = self._call(self._deletion(token=0), deadline_ms)
+            acquisition.token = _token_in((yield replace(inquiry, replaces=acquisition.put)))
+        if acquisition.token:
+            acquisition.token = _token_in((yield self._call(self._deletion(acquisition.token), deadline_ms)))
+        acquisition.put = None
+
+    def _attempt(self, acquisition: Acquisition, *, expects_free: bool) -> Steps:
         """Take the lock if it is free and not left to another waiter. Return its `Lease`, or None."""
+        waiter = acquisition.waiter
         self._last_held = None
-        if not is_first and (token := (yield from self._read_token())):
+        if not expects_free and (token := (yield from self._read_token())):
             yield from waiter.on_held(token)
             return None
-        if (not is_first or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
+        if (not expects_free or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
             return None
-        return (yield from self._take(waiter))
+        return (yield from self._take(acquisition))
 
     def _timeout(self) -> Generator[Call[Any], Any, errors.LockTimeout]:
         """Return the error for a lock that stayed held. It names the holder, unless that takes long to read."""
@@ -233,25 +302,26 @@ class LockRequests:
         self._last_held = outcome if isinstance(outcome, Found) else None
         return (version_in(outcome.context) or 1) if isinstance(outcome, Found) else 0
 
-    def _take(self, waiter: Waiter) -> Steps:
+    def _take(self, acquisition: Acquisition) -> Steps:
         """Try once to create the key. Return its `Lease`, or None if the lock is held."""
-        request = self._put
+        call = acquisition.put = self._call(self._put)
         for _ in range(1 + LATE_RENEWALS_MAX):
             first_sent_at_ms = self.now_ms()
-            outcome = yield self._call(request)
-            if isinstance(outcome, ConditionFailed):
-                return None
             try:
-                lease = Lease(answer_of(outcome, Mutated).version, self.now_ms)
+                acquisition.token = _token_in((yield call))
             except errors.RequestError as error:
-                error.may_be_applied |= request is not self._put
+                error.may_be_applied |= call is not acquisition.put
                 raise
+            if not acquisition.token:
+                acquisition.put = None
+                return None
+            lease = acquisition.lease = Lease(acquisition.token, self.now_ms)
             lease.valid_until_ms = first_sent_at_ms + self._ttl_ms
             self._turns.begin(self._id, first_sent_at_ms, self.now_ms())
-            yield from waiter.leave()
+            yield from acquisition.waiter.leave()
             if lease.remaining_ms:
                 return lease
-            request = self._renewal(lease.token)  # The response came too late, but the key may still have this token.
+            call = self._call(self._renewal(lease.token))  # The response was late, but the key may have this token.
         with suppress(errors.RequestError):
             yield from self.release(lease)
         raise self._lost(f"every response took longer than the lease of {self._ttl_ms} ms; increase ttl_ms")
@@ -263,7 +333,7 @@ class LockRequests:
         return make_compare_and_delete(self._put.key, self._put.bucket, version=token)
 
     def _call(self, request: ClientRequest, deadline_ms: int = 0) -> Call[Any]:
-        is_by_holder = isinstance(request, Mutate) and request.version != 0  # A renewal or a release.
+        is_by_holder = isinstance(request, Mutate) and request.operation != "put"
         return Call(request, read=raw_outcome, deadline_ms=deadline_ms or self._deadline_ms, skips_queue=is_by_holder)
 
     def _check(self, lease: Lease) -> None:
@@ -275,6 +345,11 @@ class LockRequests:
         error = errors.LockLost(f"{self.name} was lost: {reason}{cause}")
         error.__cause__ = renewal_error
         return error
+
+
+def _token_in(outcome: Any) -> int:
+    """Return the token that a write has left in the key, or 0 if its condition failed. Raises: RequestError."""
+    return 0 if isinstance(outcome, ConditionFailed) else answer_of(outcome, Mutated).version
 
 
 def _is_transient(error: errors.RequestError) -> bool:

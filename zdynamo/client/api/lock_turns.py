@@ -2,8 +2,11 @@
 
 import math
 from collections import OrderedDict
+from collections.abc import Hashable
 
 from msgspec import Struct
+
+from zdynamo.client.api.lock_queue import LockQueue
 
 TURNS_PER_CHECK = 8  # One read for 16 writes keeps an uncontended lock cheap.
 LONG_TURN_MS = 250
@@ -23,10 +26,14 @@ class Turn(Struct):
 
 
 class Turns:
-    """A client's recent acquisitions, which determine when it looks for a reservation before its first attempt."""
+    """A client's waiters, and its recent acquisitions, which determine when it looks for a reservation."""
 
     def __init__(self) -> None:
         self._latest: OrderedDict[LockId, Turn] = OrderedDict()  # Threads share it, so each access is one operation.
+        self.queues: dict[Hashable, LockQueue] = {}  # By caller and lock.
+
+    def __getstate__(self) -> dict[str, object]:
+        return vars(self) | {"queues": {}}
 
     def is_check_due(self, lock: LockId, now_ms: int) -> bool:
         """Return True after a run of turns, or so soon after a long turn that a waiter may not have polled since."""

@@ -128,8 +128,12 @@ class Attempts:
         if isinstance(submission, Batch):
             for call in [call for call in self.calls.values() if call.batch is submission]:
                 self._finish(call)
-        elif isinstance(submission, Call) and submission.id in self.calls:
+        elif isinstance(submission, Call) and self.calls.get(submission.id) is submission:
             self._finish(submission)
+
+    def fail(self, id: bytes) -> list[Effect]:
+        """Complete the call that has this request ID, if there is one, as if its deadline had passed."""
+        return self._finish(self.calls[id]) if id in self.calls else []
 
     def on_disconnected(self, link: Link, now_ms: int) -> list[Effect]:
         """Continue the calls whose requests were lost with a connection."""

@@ -4,6 +4,7 @@ from abc import ABC, abstractmethod
 from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Any, Protocol
+from weakref import WeakSet
 
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
@@ -35,6 +36,7 @@ class Driver(ABC):
         self._inbox: deque[Submission[Any] | Cancelled] = deque()  # Caller events for the next iteration.
         self._pending: dict[Submission[Any], None] = {}  # An ordered set.
         self._due_ms: int | None = None  # When the core's next timer is due.
+        self.cleanups: WeakSet[object] = WeakSet()  # The unfinished steps of `client/cleanup.py`.
 
     @property
     def topology(self) -> Topology | None:
@@ -54,6 +56,10 @@ class Driver(ABC):
     @abstractmethod
     def submit(self, *events: Submission[Any] | Cancelled) -> None:
         """Queue submissions or cancellations. Safe on any thread that may use the client."""
+
+    def submit_unawaited(self, submission: Submission[Any]) -> None:
+        """Queue a submission for which no caller waits. A completion callback may call this."""
+        self.submit(submission)
 
     @abstractmethod
     def close(self, *, waits: bool = True) -> None:

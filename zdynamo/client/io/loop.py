@@ -179,10 +179,12 @@ class LoopClient(AsyncClient):
     def has_token(self) -> bool:
         return any(credential.token for credential in self._credentials)
 
-    def _begin(self, submission: Submission[Any]) -> Driver:
+    def _caller_token(self) -> bytes:
         token = self.token_shown() if self.token_shown else None
-        if token is not None:
-            token = token or ANONYMOUS
+        return b"" if token is None else token or ANONYMOUS
+
+    def _begin(self, submission: Submission[Any]) -> Driver:
+        if token := self._caller_token():
             if isinstance(submission, Batch):
                 submission.requests = [replace(request, token=token) for request in submission.requests]
             elif isinstance(submission, Call):
@@ -239,6 +241,6 @@ class LoopClient(AsyncClient):
         """The cached topology. Reading it sends no request."""
         return self._driver().topology
 
-    async def close(self) -> None:
+    async def _close_now(self) -> None:
         """Close the client. Call this from the event loop that used it."""
         self._shut_down()

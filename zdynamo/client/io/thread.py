@@ -68,6 +68,12 @@ class IoThread(RecoveringDriver):
         if self._ended is not None:
             self._end_inbox(self._ended)
 
+    def submit_unawaited(self, submission: Submission[Any]) -> None:
+        if sys.is_finalizing() or threading.get_ident() == self._ident:  # `submit` would wait for the response.
+            self._inbox.append(submission)
+        else:
+            self.submit(submission)
+
     def close(self, *, waits: bool = True) -> None:
         self._closing = True
         self._waker.wake()

@@ -1,16 +1,13 @@
 """Locks in linearizable buckets. The server keeps no state about a held lock: its holder sends the fencing token."""
 
 import asyncio
-from contextlib import suppress
 
 from msgspec import Struct
 from starlette.responses import Response
 
 from zdynamo.client.api.leases import TTL_MS
 from zdynamo.client.api.lock_holders import LockHolder
-from zdynamo.client.api.update import Pause, Steps
 from zdynamo.client.locks import AsyncLock
-from zdynamo.errors import RequestError
 from zdynamo.http.framework.operation import Answer, operation
 from zdynamo.http.framework.parameters import TIMEOUT, Query
 from zdynamo.http.framework.problems import Problem, busy, malformed
@@ -57,13 +54,17 @@ async def acquire_lock(request: Request) -> Response:
     if may_wait:
         request.end_with_input()
     disconnected = asyncio.create_task(request.wait_disconnected())
+    acquiring = asyncio.create_task(lock.acquire())
     state.lock_waiters += may_wait
     try:
-        await request.client._run(_while_connected(lock._acquire(), disconnected))
-        if disconnected.done():  # The token cannot be delivered, so the lock would stay taken until it expires.
-            with suppress(RequestError):
-                await lock.release()
-            raise _abandoned()
+        await asyncio.wait([acquiring, disconnected], return_when=asyncio.FIRST_COMPLETED)
+        if disconnected.done():
+            raise malformed("the connection closed before the lock was acquired")
+        await acquiring
+    except BaseException:
+        acquiring.cancel()
+        lock._end(lock._acquisition)  # If the lock has just been acquired, its token cannot be delivered.
+        raise
     finally:
         state.lock_waiters -= may_wait
         disconnected.cancel()
@@ -109,24 +110,6 @@ def _lock(request: Request, *, token: int | None) -> AsyncLock:
         token=token,
         deadline_ms=request.deadline_ms,
     )
-
-
-def _while_connected(steps: Steps, disconnected: asyncio.Task[None]) -> Steps:
-    """Run the steps until the client disconnects. Raises: Problem.
-
-    The steps stop only at a pause. Cancelling a write in flight could leave the lock taken under an unknown token.
-    """
-    outcome = None
-    with suppress(StopIteration):
-        while True:
-            step = steps.send(outcome)
-            outcome = yield step
-            if isinstance(step, Pause) and disconnected.done():
-                raise _abandoned()
-
-
-def _abandoned() -> Problem:
-    return malformed("the connection closed before the lock was acquired")
 
 
 def _lease_response(lock: AsyncLock, received_at_ms: int) -> Response:

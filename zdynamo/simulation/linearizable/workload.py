@@ -38,6 +38,7 @@ from zdynamo.protocol.client import (
     KeysListed,
     KeysSurveyed,
     ListKeys,
+    Mutate,
     Mutated,
     SurveyKeys,
 )
@@ -55,6 +56,7 @@ COUNTER, LOG, LOCK, STOCK, SESSION = b"counter", b"log", b"lock", b"stock", b"se
 STOCK_MAX = 2  # Small, so that increments often reach a bound.
 IDLE_KEYS = (b"idle-0", b"idle-1", b"idle-2")  # Used rarely and soon deleted, so that they are reaped and recreated.
 TTLS_MS = (50, 300, 1_500)
+LEASES_MS = (100, 400)
 READER_THINK_MS = 20
 BATCH_RATIO = 0.1  # The share of a reader's actions that read several keys in one batch.
 BATCH_CLIENT = "batch"  # The client of those gets in the history.
@@ -126,11 +128,11 @@ class LinearizableWorkload:
         for number in range(self.plan.clients):
             driver = self.connect(cluster, is_faulty=True)
             for session in range(self.plan.sessions):
-                self.start(_Session(self).steps(), driver, f"c{number}.{session}")
+                self.start(_Session(self, driver).steps(), driver, f"c{number}.{session}")
         if self.plan.readers:
             driver = self._connect_readers(cluster)
             for number in range(self.plan.readers):
-                self.start(_Session(self).reads(), driver, f"reader {number}")
+                self.start(_Session(self, driver).reads(), driver, f"reader {number}")
 
     def _connect_readers(self, cluster: str) -> UnreliableDriver:
         names = tuple(sorted(self.simulation.disks))
@@ -142,7 +144,7 @@ class LinearizableWorkload:
 
     def start(self, steps: Steps, driver: UnreliableDriver, client: str) -> None:
         """Run a script to its end, and record its operations on the bucket."""
-        self.scripts.start(steps, driver, partial(self.on_call, client))
+        self.scripts.start(steps, _FrameSplitter(driver), partial(self.on_call, client))
 
     def on_call(self, client: str, request: ClientRequest) -> Callable[[Outcome], None]:
         """Note the start of a call, and return the function that records its outcome."""
@@ -164,6 +166,8 @@ class LinearizableWorkload:
 
     def _seen(self, request: ClientRequest, outcome: Outcome) -> Iterator[tuple[DataRequest, Outcome]]:
         """Yield the key operations that a call amounts to. A key that a listing omits must have been absent."""
+        if isinstance(request, Mutate) and (request.key, request.operation, request.version) == (LOCK, "delete", 0):
+            return  # It asks for the outcome of an abandoned put. The history must be linearizable without it.
         if isinstance(request, DataRequest) and request.bucket == BUCKET:
             yield request, outcome
         elif isinstance(request, ListKeys) and isinstance(outcome, KeysListed) and not outcome.more:
@@ -176,6 +180,18 @@ class LinearizableWorkload:
             partition = partition_of_storage_key(self.simulation.storage_key(BUCKET, key))
             if partition in listed and key not in listed[partition]:  # [exemption: listed-key]
                 yield make_get(key, BUCKET), Absent(UNSENT, version_context(0, key))
+
+
+class _FrameSplitter(Struct, frozen=True):
+    """Sends a call that reuses a request ID separately, because the simulator routes responses by frame and ID."""
+
+    driver: UnreliableDriver
+
+    def submit(self, *calls: Any) -> None:
+        replacing = [each for each in calls if isinstance(each, Call) and each.replaces]
+        self.driver.submit(*(each for each in calls if each not in replacing))
+        for each in replacing:
+            self.driver.submit(each)
 
 
 class _TrustedLink(Link, eq=False):
@@ -196,7 +212,8 @@ class _DirectRoutes(Routes):
 class _Session:
     """A simulated user that performs one action at a time."""
 
-    def __init__(self, workload: LinearizableWorkload) -> None:
+    def __init__(self, workload: LinearizableWorkload, driver: UnreliableDriver) -> None:
+        self._driver = driver
         self._workload = workload
         self._simulation = workload.simulation
         self._hot_keys = workload.plan.hot_keys
@@ -211,6 +228,7 @@ class _Session:
                 self._touch: 3,
                 self._use_briefly: 10,
                 self._hold_lock: 6,
+                self._abandon_lock: 3,
                 self._list: 3,
                 self._change_stock: 8,
                 self._change_session: 5,
@@ -322,31 +340,47 @@ class _Session:
         if not (ttl_ms and isinstance(created, Mutated)):
             yield self._call(make_delete(key, BUCKET))
 
-    def _hold_lock(self) -> Steps:
-        """Acquire the lock, renew it a few times, and usually release it."""
-        random, workload = self._random, self._workload
-        ttl_ms, deadline_ms = random.choice((100, 400)), random.choice(workload.plan.deadlines_ms)
-        owner = f"o{next(workload.numbers)};"
-        lock = LockRequests(
+    def _new_lock(self, ttl_ms: int) -> LockRequests:
+        return LockRequests(
             LOCK,
             BUCKET,
             ttl_ms,
-            random.choice((0, 100)),
-            owner,
-            deadline_ms,
-            lambda: self._simulation.time_ms,
-            random.random,
+            wait_ms=self._random.choice((0, 100)),
+            owner=f"o{next(self._workload.numbers)};",
+            deadline_ms=self._random.choice(self._workload.plan.deadlines_ms),
+            now_ms=lambda: self._simulation.time_ms,
+            jitter=self._random.random,
         )
+
+    def _abandon_lock(self) -> Steps:
+        """Abandon an acquisition during or after its put. The client's next acquisitions compete with the cleanup."""
+        lock = self._new_lock(LEASES_MS[0])
+        acquisition = lock.begin()
+        put = next(lock.acquire(acquisition))
+        self._workload.start((step for step in [put]), self._driver, "abandoned")
+        yield Pause(self._random.choice((0, 2, 10, LEASES_MS[-1] + self._simulation.limits.clock_skew_ms)))
+        self._workload.start(self._hold_lock(), self._driver, "successor")
+        yield from lock.end(acquisition)
+        yield from self._hold_lock()
+
+    def _hold_lock(self) -> Steps:
+        """Acquire the lock, renew it a few times, and usually release it."""
+        random, workload = self._random, self._workload
+        ttl_ms = random.choice(LEASES_MS)
+        lock = self._new_lock(ttl_ms)
+        acquisition = lock.begin()
         with suppress(RequestError):
-            lease = yield from lock.acquire()
+            lease = yield from lock.acquire(acquisition)
             held = (other for other in workload.leases if other.remaining_ms)
             workload.overlaps += ((self._simulation.time_ms, other.token, lease.token) for other in held)
             workload.leases.append(lease)
             for _ in range(random.randint(0, 2)):
                 yield Pause(random.random() * ttl_ms / 2)
                 yield from lock.renew(lease)
-            if random.random() < 0.8:
-                yield from lock.release(lease)
+            if random.random() < 0.2:
+                return  # The holder has crashed.
+            yield from lock.release(lease)
+        yield from lock.end(acquisition)
 
     def _list(self) -> Steps:
         partition = self._random.randrange(self._simulation.partitions)

@@ -77,6 +77,18 @@ def check_a_lock_yields_and_is_renewed_while_no_greenlet_yields():
     release.get()
 
 
+def check_killed_greenlets_free_their_lock_and_their_places_in_its_queue():
+    def work():
+        with db.lock(KEY, bucket="locks", ttl_ms=3_600_000):
+            pass
+
+    workers = [gevent.spawn(work) for _ in range(10)]
+    gevent.sleep(0)
+    gevent.killall(workers[::2])
+    gevent.joinall(workers, raise_error=True)
+    assert not (db.lock_holder(KEY, bucket="locks") or db._turns.queues)
+
+
 def check_a_blocked_name_lookup_blocks_no_greenlet():
     responses = SimpleQueue()
     names = NameResolver(lambda _: responses.get())

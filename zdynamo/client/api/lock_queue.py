@@ -1,0 +1,68 @@
+"""The queue in which the waiters of one client wait for a lock, so that only the first polls. It performs no I/O.
+
+Like reservations, a queue is advisory. Threads share it without a mutex, which an interrupted thread could leave
+locked. A race can at most cause an additional poll, or a second queue for the same lock.
+"""
+
+from collections.abc import Callable, Hashable
+
+from msgspec import Struct, field
+
+# If the first waiter has had no response for this long, all waiters poll. Its event loop may have stopped, or the
+# cluster may be unavailable, which each waiter must find out for itself.
+STALL_MS = 2_000
+
+Wake = Callable[[], object]  # Ends the current or next pause of a waiter, from any thread.
+
+
+class LockQueue(Struct):
+    """The waiters for one lock, in the order of their arrival."""
+
+    places: "list[Place]" = []
+    stalls_at_ms: int = 0
+    is_lock_taken: bool = False  # An attempt has found or left the lock taken since this client last released it.
+
+    def on_release(self) -> None:
+        self.is_lock_taken = False
+        self.wake_first()
+
+    def wake_first(self) -> None:
+        for place in self.places[:1]:
+            place.wake()
+
+
+class Place(Struct, eq=False):
+    """One waiter's place in a queue. The first waiter adds the queue to `queues`, and the last removes it."""
+
+    queues: dict[Hashable, LockQueue]
+    queue_id: Hashable
+    wake: Wake
+    queue: LockQueue = field(default_factory=LockQueue)
+
+    @property
+    def is_first(self) -> bool:
+        return self.queue.places[:1] == [self]
+
+    def join(self, now_ms: int) -> None:
+        self.queue = self.queues.setdefault(self.queue_id, LockQueue(stalls_at_ms=now_ms + STALL_MS))
+        self.queue.places.append(self)
+
+    def delay_ms(self, due_ms: float, now_ms: int) -> float:
+        """Return how long the waiter should still leave the polling to the first, or 0. Its wait ends at `due_ms`."""
+        return 0 if self.is_first else max(0, min(due_ms, self.queue.stalls_at_ms) - now_ms)
+
+    def on_attempt(self, now_ms: int) -> None:
+        """Note an attempt that the cluster has answered."""
+        self.queue.is_lock_taken = True
+        if self.is_first:
+            self.queue.stalls_at_ms = now_ms + STALL_MS
+
+    def leave(self) -> None:
+        """Leave the queue, if the waiter is in it."""
+        was_first = self.is_first
+        if self in self.queue.places:
+            self.queue.places.remove(self)
+        if not self.queue.places and self.queues.get(self.queue_id) is self.queue:
+            self.queues.pop(self.queue_id, None)
+        if was_first:
+            self.queue.wake_first()
