@@ -1,6 +1,7 @@
 """Clients take turns at a lock. They run in virtual time against a table of keys, with a fixed round trip."""
 
 import heapq
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from random import Random
@@ -177,6 +178,36 @@ def test_a_client_gets_a_turn_although_300_tasks_of_another_keep_taking_the_lock
         clients.start(clients.loop(20, turns=turns))
 
     assert max(clients.run(clients.turn(0, wait_ms=5_000), after_ms=300) for _ in range(3)) < 1_500
+
+
+def test_a_client_gets_turns_although_its_waiters_reach_the_front_just_before_their_time_limit():
+    clients, turns, turns_at_ms = Clients(), Turns(), []
+    clients.start(clients.loop(300))
+
+    def request():
+        with suppress(errors.LockTimeout):
+            yield from clients.turn(300, turns, wait_ms=2_000)
+            turns_at_ms.append(clients.now_ms)
+
+    for at_ms in range(50, 20_000, 100):
+        clients.start(request(), at_ms)
+    clients.advance(20_000)
+
+    assert sum(at_ms > 10_000 for at_ms in turns_at_ms) >= 10  # Of about 30 turns.
+
+
+def test_a_queued_waiter_outlasts_an_outage_that_begins_during_its_wait():
+    clients, turns = Clients(), Turns()
+    clients.start(clients.turn(10_000))
+    clients.start(clients.turn(0, turns))
+    clients.advance(100)
+    queued = clients.turn(0, turns)
+    next(queued)
+
+    clients.now_ms += STALL_MS
+    next(queued)
+
+    assert isinstance(queued.throw(errors.Unreachable("no node responds")), Pause)
 
 
 def test_each_queued_waiter_keeps_its_own_time_limit():

@@ -48,7 +48,7 @@ class Waiter:
         self._now_ms = now_ms
         self._jitter = jitter
         self._delay_ms = POLL_MS
-        self._ticket = math.inf
+        self.ticket = math.inf
         self._holder = 0  # The token at the previous poll.
         self._version = 0  # Of this waiter's reservation, or 0 if it has none.
         self._reserve_at_ms = now_ms() + RESERVE_AFTER_MS
@@ -61,8 +61,8 @@ class Waiter:
 
     def on_held(self, token: int) -> Steps:
         """Note the current holder, and make or refresh a reservation if another client has overtaken this one."""
-        self.is_deferring, self._ticket = False, min(self._ticket, token)
-        if token > self._ticket and self._now_ms() >= self._reserve_at_ms:
+        self.is_deferring, self.ticket = False, min(self.ticket, token)
+        if token > self.ticket and self._now_ms() >= self._reserve_at_ms:
             yield from self._reserve()
         if self._version and token != self._holder:  # The turns may be short, so the next can end soon.
             self._delay_ms = POLL_MS
@@ -73,7 +73,7 @@ class Waiter:
         if not self.is_deferring:
             self._defer_until_ms = self._now_ms() + HEAD_START_MS
         may_defer = not self._version and self._now_ms() < self._defer_until_ms
-        self.is_deferring = may_defer and (yield from self._read())[0] < self._ticket
+        self.is_deferring = may_defer and (yield from self._read())[0] < self.ticket
         return self.is_deferring
 
     def leave(self) -> Steps:
@@ -85,8 +85,8 @@ class Waiter:
     def _reserve(self) -> Steps:
         ticket, version = yield from self._read()
         is_own, self._version = version and version == self._version, 0
-        if is_own or self._ticket < ticket:
-            value = encode_value(str(self._ticket))
+        if is_own or self.ticket < ticket:
+            value = encode_value(str(self.ticket))
             outcome = yield from self._send(
                 make_compare_and_set(self._key, value, self._bucket, version=version, ttl_ms=RESERVATION_TTL_MS)
             )

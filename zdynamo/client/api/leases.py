@@ -148,27 +148,29 @@ class LockRequests:
         place.join(self.now_ms())
         unknown: errors.RequestError | None = None
         failure: errors.RequestError | None = None
-        is_first = True
+        is_first_attempt = True
         while True:
             try:
                 yield from self._undo_put(acquisition, self._deadline_ms)
                 unknown = None
                 while delay_ms := place.delay_ms(due_ms, self.now_ms()):
                     yield Pause(delay_ms)
-                is_only_try = is_first and not self._wait_ms
+                    is_first_attempt &= not place.queue.has_response  # The first waiter has polled on its behalf.
+                waiter.ticket = min(waiter.ticket, place.queue.ticket)
+                is_only_try = is_first_attempt and not self._wait_ms
                 expects_free = is_only_try or not (place.queue.is_lock_taken or failure)
                 lease = yield from self._attempt(acquisition, expects_free=expects_free)
-                place.on_attempt(self.now_ms())
+                place.on_attempt(self.now_ms(), ticket=math.inf if lease else waiter.ticket)
                 if lease:
                     place.leave()
                     return lease
                 failure = None
             except errors.RequestError as error:
-                if not _is_transient(error) or (is_first and isinstance(error, errors.Unreachable)):
+                if not _is_transient(error) or (is_first_attempt and isinstance(error, errors.Unreachable)):
                     error.may_be_applied |= unknown is not None
                     raise
                 failure, unknown = error, error if error.may_be_applied else unknown
-            left_ms, is_first = due_ms - self.now_ms(), False
+            left_ms, is_first_attempt = due_ms - self.now_ms(), False
             if left_ms <= 0 and (failure or not waiter.is_deferring):  # A lock that stays free never times out.
                 yield from waiter.leave()
                 raise unknown or failure or (yield from self._timeout())

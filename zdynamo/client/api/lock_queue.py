@@ -4,6 +4,7 @@ Like reservations, a queue is advisory. Threads share it without a mutex, which 
 locked. A race can at most cause an additional poll, or a second queue for the same lock.
 """
 
+import math
 from collections.abc import Callable, Hashable
 
 from msgspec import Struct, field
@@ -20,6 +21,8 @@ class LockQueue(Struct):
 
     places: "list[Place]" = []
     stalls_at_ms: int = 0
+    has_response: bool = False  # The cluster has answered an attempt.
+    ticket: float = math.inf  # Since this client's last turn. Otherwise each waiter could time out before it reserves.
     is_lock_taken: bool = False  # An attempt has found or left the lock taken since this client last released it.
 
     def on_release(self) -> None:
@@ -51,8 +54,10 @@ class Place(Struct, eq=False):
         """Return how long the waiter should still leave the polling to the first, or 0. Its wait ends at `due_ms`."""
         return 0 if self.is_first else max(0, min(due_ms, self.queue.stalls_at_ms) - now_ms)
 
-    def on_attempt(self, now_ms: int) -> None:
-        """Note an attempt that the cluster has answered."""
+    def on_attempt(self, now_ms: int, ticket: float) -> None:
+        """Note an attempt that the cluster has answered, and the ticket that the next attempt inherits."""
+        self.queue.has_response = True
+        self.queue.ticket = ticket
         self.queue.is_lock_taken = True
         if self.is_first:
             self.queue.stalls_at_ms = now_ms + STALL_MS
