@@ -3,6 +3,7 @@
 import inspect
 import os
 import pickle
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -34,10 +35,14 @@ def begin(db):
 
 
 def enter_without_exit(lock):
-    """Act like a `with` statement whose `__exit__` is interrupted before its first line."""
-    method = lock.__exit__
-    lock.__enter__()
-    del method
+    """Run a `with` statement whose `__exit__` is interrupted before its first line."""
+
+    def interrupt(frame, event, _):
+        if (event, frame.f_code.co_name) == ("call", "__exit__"):
+            raise InterruptedError
+
+    with pytest.raises(InterruptedError), lock:
+        sys.setprofile(interrupt)  # Python removes a function that has raised.
 
 
 @pytest.mark.parametrize("was_applied", [True, False])
@@ -144,7 +149,7 @@ def test_locks_stay_renewed_without_a_with_statement_and_after_a_nested_one(sim,
 
 def test_a_forked_child_neither_queues_behind_its_parent_nor_frees_its_lock(sim, db, monkeypatch):
     waiter = db.lock("queued")
-    next(waiter._acquire(waiter._begin(lambda: None, is_entering=False)))
+    next(waiter._acquire(waiter._begin(lambda: None)))
     with db.lock("inherited"):
         monkeypatch.setattr(os, "getpid", lambda: -1)
     forked_at_ms = sim.time_ms

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 
@@ -127,6 +127,18 @@ def test_an_exception_at_any_line_frees_an_asyncio_lock(aio, db):
 
     assert interrupter.functions >= {"__aenter__", "__aexit__", "_take", "_wait", "_run_in_background"}
     check_all_are_freed(locks, aio, db)
+
+
+def test_only_a_with_statement_ends_a_lease_by_dropping_its_exit_method(db):
+    lock = db.lock("job", ttl_ms=HOUR_MS)
+
+    with ExitStack() as stack:
+        stack.push(lock.__exit__)
+        lock.__enter__()
+        stack.pop_all()
+
+    assert lock.held
+    lock.release()
 
 
 def test_a_put_and_its_cleanup_can_share_a_frame(db):

@@ -7,17 +7,21 @@ A `with` statement looks up `__exit__` before it calls `__enter__`, and keeps th
 any way. If that result is a new object, a weak reference to it therefore lasts exactly as long as the block.
 """
 
+import sys
 import threading
 from collections.abc import Callable
 from functools import partial
+from opcode import opname
 from typing import Any, Generic, TypeVar
 from weakref import ref
 
 T = TypeVar("T")
 
+WITH_INSTRUCTIONS = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")  # Python 3.14 has only the last.
+
 
 class BlockExit(Generic[T]):
-    """Decorates `__exit__` or `__aexit__`. A lookup stores that weak reference in the object's `_blocks`, by thread."""
+    """Decorates `__exit__` or `__aexit__`. A `with` statement stores that weak reference in `_blocks`, by thread."""
 
     def __init__(self, method: Callable[..., T]) -> None:
         self._method = method
@@ -26,5 +30,7 @@ class BlockExit(Generic[T]):
         if manager is None:  # `ExitStack` takes the method from the class.
             return self._method
         bound = partial(self._method, manager)  # Unlike a bound method, it also exists while it is being called.
-        manager._blocks[threading.get_ident()] = ref(bound)
+        caller = sys._getframe(1)
+        if opname[caller.f_code.co_code[caller.f_lasti]] in WITH_INSTRUCTIONS:  # Other code may drop it at any time.
+            manager._blocks[threading.get_ident()] = ref(bound)
         return bound

@@ -47,6 +47,9 @@ class BaseLock:
     def __getstate__(self) -> dict[str, Any]:
         return vars(self) | {"_acquisition": None, "_blocks": {}}
 
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, _acquisition=None, _blocks={})  # The pickle of an earlier release lacks both.
+
     def __del__(self, is_finalizing: Callable[[], bool] = sys.is_finalizing) -> None:
         """Warn that the lock can no longer be released. Renewal continues, because the program may rely on it."""
         if self._stop_renewal and not is_finalizing() and self.held and not self._client._closed:
@@ -90,12 +93,12 @@ class BaseLock:
         """The process and the access token. Waiters share a queue only if they have both in common."""
         return os.getpid(), self._client._caller_token()
 
-    def _begin(self, wake: Wake, *, is_entering: bool) -> Acquisition:
+    def _begin(self, wake: Wake) -> Acquisition:
         """Return a new acquisition. If a `with` statement is entering the lock, it ends with that block."""
         acquisition = self._requests.begin(wake, self._caller)
         acquisition.pid = os.getpid()
         block = self._blocks.pop(threading.get_ident(), None)
-        if is_entering and block and block():  # A variable with the result could outlive the block, in a traceback.
+        if block and block():  # A variable with the result could outlive the block, in a traceback.
             acquisition.block = ref(block(), lambda _: self._on_block_end(acquisition))
         return acquisition
 
@@ -165,10 +168,10 @@ class Lock(BaseLock):
         """
         self._run_acquire()
 
-    def _run_acquire(self, *, is_entering: bool = False, sleep: Callable[[float], None] | None = None) -> None:
+    def _run_acquire(self, *, sleep: Callable[[float], None] | None = None) -> None:
         wake_ups = new_queue()
         sleep = sleep or partial(self._client._sleep_until_woken, wake_ups)
-        acquisition = self._begin(partial(wake_ups.put, None), is_entering=is_entering)
+        acquisition = self._begin(partial(wake_ups.put, None))
         try:
             self._client._run(self._acquire(acquisition), sleep)
         except BaseException:
@@ -215,7 +218,7 @@ class Lock(BaseLock):
         return bool(self._client._run(self._wait_lost(timeout_ms, margin_ms)))
 
     def __enter__(self) -> Self:
-        self._run_acquire(is_entering=True)
+        self.acquire()
         return self
 
     @BlockExit
@@ -229,11 +232,8 @@ class AsyncLock(BaseLock):
 
     async def acquire(self) -> None:
         """Wait for the lock, like `Lock.acquire`. After a cancellation, the client frees the lock."""
-        await self._run_acquire()
-
-    async def _run_acquire(self, *, is_entering: bool = False) -> None:
         sleep, wake = self._client._new_sleep()
-        acquisition = self._begin(wake, is_entering=is_entering)
+        acquisition = self._begin(wake)
         try:
             await self._client._run(self._acquire(acquisition), sleep)
         except BaseException:
@@ -262,7 +262,7 @@ class AsyncLock(BaseLock):
             self._client._delivery().loop.call_soon(super()._on_block_end, acquisition)
 
     async def __aenter__(self) -> Self:
-        await self._run_acquire(is_entering=True)
+        await self.acquire()
         return self
 
     @BlockExit

@@ -35,6 +35,9 @@ class Turns:
     def __getstate__(self) -> dict[str, object]:
         return vars(self) | {"queues": {}}
 
+    def __setstate__(self, state: dict[str, object]) -> None:
+        vars(self).update(state, queues={})  # The pickle of an earlier release has none.
+
     def is_check_due(self, lock: LockId, now_ms: int) -> bool:
         """Return True after a run of turns, or so soon after a long turn that a waiter may not have polled since."""
         turn = self._latest.get(lock)
