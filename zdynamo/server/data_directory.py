@@ -128,8 +128,8 @@ class DataDirectory:
         """
         marker = self.path / "store" / f"COPY-{saved.generation}"
         remedy = (
-            "to add a node, use an empty data directory; "
-            f"to use this directory instead, stop the other node for good and delete {marker}"
+            "if this machine is a clone, use an empty data directory; "
+            f"if it is the original, stop the other node permanently and delete {marker}"
         )
         if os.path.exists(marker):  # Unlike `Path.exists`, this leaves an unreadable store for its own error message.
             raise ConfigError(f"another node with this ID was running at an earlier start: {remedy}")
