@@ -168,14 +168,15 @@ def test_the_waiters_of_one_client_take_their_turns_in_order_without_idle_time_o
 
     waited_ms = clients.run(clients.turn(0, turns))
 
-    assert 300 * 9 <= waited_ms < 300 * 10  # A turn takes 5 ms and two round trips.
-    assert clients.requests < 300 * 4 and not turns.queues
+    assert 300 * 11 <= waited_ms < 300 * 12  # A turn takes 5 ms, a read of the reservation and two writes.
+    assert clients.requests <= 301 * 4 and not turns.queues
 
 
 def test_a_client_gets_a_turn_although_300_tasks_of_another_keep_taking_the_lock():
     clients, turns = Clients(), Turns()
     for _ in range(300):
         clients.start(clients.loop(20, turns=turns))
+    clients.advance(10_000)  # Every task has had a turn, and has a ticket for its next one.
 
     assert max(clients.run(clients.turn(0, wait_ms=5_000), after_ms=300) for _ in range(3)) < 1_500
 
@@ -194,6 +195,15 @@ def test_a_client_gets_turns_although_its_waiters_reach_the_front_just_before_th
     clients.advance(20_000)
 
     assert sum(at_ms > 10_000 for at_ms in turns_at_ms) >= 10  # Of about 30 turns.
+
+
+def test_waiters_that_share_a_client_wait_about_as_long_as_separate_clients():
+    clients, turns = Clients(), Turns()
+    for shared in [turns] * 7 + [None] * 4:
+        clients.start(clients.loop(300, turns=shared))
+    clients.advance(20_000)
+
+    assert clients.run(clients.turn(0, turns)) < 14 * 400  # One turn for each of the others, and a few more.
 
 
 def test_a_queued_waiter_outlasts_an_outage_that_begins_during_its_wait():
@@ -226,7 +236,7 @@ def test_a_stalled_waiter_delays_its_queue_only_once():
     clients, turns = Clients(), Turns()
     next(clients.turn(0, turns))
 
-    assert [clients.run(clients.turn(0, turns, wait_ms=10_000)) for _ in range(2)] == [STALL_MS + 2, 2]
+    assert [clients.run(clients.turn(0, turns, wait_ms=10_000)) for _ in range(2)] == [STALL_MS + 2, 4]
 
 
 def test_a_client_forgets_the_least_recently_acquired_lock():

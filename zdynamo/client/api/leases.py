@@ -155,13 +155,14 @@ class LockRequests:
                 unknown = None
                 while delay_ms := place.delay_ms(due_ms, self.now_ms()):
                     yield Pause(delay_ms)
-                    is_first_attempt &= not place.queue.has_response  # The first waiter has polled on its behalf.
-                waiter.ticket = min(waiter.ticket, place.queue.ticket)
+                    is_first_attempt &= math.isinf(place.queue.token)  # Otherwise another waiter has polled for it.
+                waiter.ticket = min(waiter.ticket, place.ticket)
                 is_only_try = is_first_attempt and not self._wait_ms
                 expects_free = is_only_try or not (place.queue.is_lock_taken or failure)
                 lease = yield from self._attempt(acquisition, expects_free=expects_free)
-                place.on_attempt(self.now_ms(), ticket=math.inf if lease else waiter.ticket)
+                place.on_attempt(self.now_ms())
                 if lease:
+                    place.queue.on_acquire(lease.token)
                     place.leave()
                     return lease
                 failure = None
@@ -279,9 +280,11 @@ class LockRequests:
         waiter = acquisition.waiter
         self._last_held = None
         if not expects_free and (token := (yield from self._read_token())):
+            acquisition.place.queue.token = token
             yield from waiter.on_held(token)
             return None
-        if (not expects_free or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
+        has_waited = not expects_free or math.isfinite(waiter.ticket)
+        if (has_waited or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
             return None
         return (yield from self._take(acquisition))
 

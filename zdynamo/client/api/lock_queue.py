@@ -12,6 +12,7 @@ from msgspec import Struct, field
 # If the first waiter has had no response for this long, all waiters poll. Its event loop may have stopped, or the
 # cluster may be unavailable, which each waiter must find out for itself.
 STALL_MS = 2_000
+TURNS_AHEAD_MAX = 16  # However long a queue is, only this many of its waiters go before a later client.
 
 Wake = Callable[[], object]  # Ends the current or next pause of a waiter, from any thread.
 
@@ -21,9 +22,13 @@ class LockQueue(Struct):
 
     places: "list[Place]" = []
     stalls_at_ms: int = 0
-    has_response: bool = False  # The cluster has answered an attempt.
-    ticket: float = math.inf  # Since this client's last turn. Otherwise each waiter could time out before it reserves.
+    token: float = math.inf  # The latest that a waiter has read or received.
+    own_tokens: tuple[int, ...] = (0,)  # Those of this queue's last turns.
     is_lock_taken: bool = False  # An attempt has found or left the lock taken since this client last released it.
+
+    def on_acquire(self, token: int) -> None:
+        self.token = token
+        self.own_tokens = (*self.own_tokens, token)[-TURNS_AHEAD_MAX:]
 
     def on_release(self) -> None:
         self.is_lock_taken = False
@@ -41,6 +46,12 @@ class Place(Struct, eq=False):
     queue_id: Hashable
     wake: Wake
     queue: LockQueue = field(default_factory=LockQueue)
+    token_at_arrival: float = math.inf
+
+    @property
+    def ticket(self) -> float:
+        """The waiter's rank among all clients (`fairness.py`), which it gains without polling."""
+        return max(self.token_at_arrival, self.queue.own_tokens[0])
 
     @property
     def is_first(self) -> bool:
@@ -49,15 +60,14 @@ class Place(Struct, eq=False):
     def join(self, now_ms: int) -> None:
         self.queue = self.queues.setdefault(self.queue_id, LockQueue(stalls_at_ms=now_ms + STALL_MS))
         self.queue.places.append(self)
+        self.token_at_arrival = self.queue.token
 
     def delay_ms(self, due_ms: float, now_ms: int) -> float:
         """Return how long the waiter should still leave the polling to the first, or 0. Its wait ends at `due_ms`."""
         return 0 if self.is_first else max(0, min(due_ms, self.queue.stalls_at_ms) - now_ms)
 
-    def on_attempt(self, now_ms: int, ticket: float) -> None:
-        """Note an attempt that the cluster has answered, and the ticket that the next attempt inherits."""
-        self.queue.has_response = True
-        self.queue.ticket = ticket
+    def on_attempt(self, now_ms: int) -> None:
+        """Note an attempt that the cluster has answered."""
         self.queue.is_lock_taken = True
         if self.is_first:
             self.queue.stalls_at_ms = now_ms + STALL_MS
