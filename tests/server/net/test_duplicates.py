@@ -40,7 +40,7 @@ def peer(*, state="alive", reaches=True, generation=1, own_id="peer", owners=OWN
     return ScriptedNode(cluster, respond)
 
 
-def search(*seeds, saved=SAVED, own_address=""):
+def search(*seeds, saved=SAVED, own_address=ME.addresses.client):
     return DuplicateSearch(saved, keys=(None,)).run([seed.address for seed in seeds], own_address)
 
 
@@ -72,6 +72,12 @@ def test_a_member_without_partitions_is_found_only_at_its_previous_address():
 def test_a_replacement_and_its_predecessor_are_not_copies(saved, running, is_copy):
     with peer(generation=running) as node:
         assert bool(search(node, saved=saved)) is is_copy
+
+
+def test_a_node_does_not_ask_itself_under_another_name():
+    with peer(own_id="me") as itself:
+        assert search(itself, own_address=itself.address.replace("127.0.0.1", "localhost")) is None
+        assert not itself.received
 
 
 def test_a_response_outweighs_a_report_that_the_member_is_down(monkeypatch):

@@ -14,7 +14,7 @@ from itertools import count
 
 import zmq
 
-from zdynamo.admin.rpc import send_request
+from zdynamo.admin.rpc import resolve_endpoint, send_request
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.errors import ZdynamoError
 from zdynamo.keyspace import partition_of
@@ -43,7 +43,7 @@ class DuplicateSearch:
         addresses = {*seeds, *members} - {own_address}
         threads = ThreadPoolExecutor(THREADS_MAX)
         # A cloned machine cannot reach inproc and ipc endpoints, which have a scheme.
-        reports = [threads.submit(self._ask, each) for each in addresses if "://" not in each]
+        reports = [threads.submit(self._ask, each, own_address) for each in addresses if "://" not in each]
         threads.shutdown(wait=False)
         for report in as_completed(reports):
             if report.result():
@@ -51,8 +51,12 @@ class DuplicateSearch:
         views = map(Future.result, wait(reports, GRACE_S).done)
         return next((view.record for view in views if view and view.state != "down"), None)
 
-    def _ask(self, address: str) -> MemberView | None:
+    def _ask(self, address: str, own_address: str) -> MemberView | None:
         """Return a node's view of this member if the member is down or has just responded, and otherwise None."""
+        with suppress(ZdynamoError, OSError):
+            wait_ms = self._remaining_ms() // 2
+            if resolve_endpoint(address, wait_ms) == resolve_endpoint(own_address, wait_ms):
+                return None  # Another name of this node, which does not respond yet.
         topology = self._send(address, lambda request: DescribeCluster(request, self._saved.cluster))
         if not isinstance(topology, Topology):
             return None
