@@ -10,7 +10,7 @@ PAGE = ROOT / "zdynamo" / "simulation" / "EXEMPTIONS.md"
 VERIFICATION = ROOT / "docs" / "design" / "verification.md"
 ROW = re.compile(r'^\| `([a-z-]+)` \| [^|]+ \| [^|]+ \| "(.+)" \(\[.+\]\(([^#)]+).*\)\) \|$', re.MULTILINE)
 CITATIONS = {name: (sentence, page) for name, sentence, page in ROW.findall(PAGE.read_text())}
-CHECKERS = (ROOT / "zdynamo" / "simulation", ROOT / "tools" / "fault_tests" / "experiment")
+CHECKERS = (ROOT / "zdynamo" / "simulation", ROOT / "tools" / "fault_tests")
 SOURCES = "".join(path.read_text() for folder in CHECKERS for path in folder.rglob("*.py"))
 
 

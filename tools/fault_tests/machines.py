@@ -133,7 +133,7 @@ def judge_run(lines: Sequence[history.Line], shared_cuts: Sequence[history.Fault
     """Apply the checks of the chaos tests.
 
     If several machines lose power, each can lose "the node's writes of one `storage.flush_interval_ms`"
-    (docs/durability.md). Those ordinary writes therefore count as having an unknown outcome.
+    (docs/durability.md). Those ordinary writes therefore count as having an unknown outcome. [exemption: shared-cut]
     """
     checked = list(lines)
     unsynced = 0
