@@ -14,6 +14,7 @@ from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.cluster import Constants
 from zdynamo.protocol.layouts import Ballot, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import Ping, Pong, Table
+from zdynamo.testkit import simulate
 
 STEP_MS = 50
 
@@ -261,3 +262,21 @@ def test_a_former_driver_learns_that_a_stall_has_ended_before_its_next_turn() ->
 
     assert was_asked
     assert Send("c", LayoutStatusRequest(number)) not in z.effects
+
+
+@pytest.mark.slow
+def test_a_member_without_partitions_remains_a_fallback_after_it_was_suspected() -> None:
+    sim = simulate(nodes=3, partitions=1)
+    sim.join("d")
+    sim.run(5_000)
+    owners = sim.owners("k")
+    [spare] = set(sim.names) - set(owners)
+
+    for owner in owners:
+        sim.cut(spare, owner, one_way=True)
+    sim.wait_until_down(spare)
+    sim.heal()
+    sim.run(5_000)
+
+    node = sim.simulation.nodes[spare].node
+    assert node.replica.partitions.can_store_hints(0, node.placement)

@@ -361,12 +361,16 @@ class Rebalancer:
         return self._unless_waiting(at_rest(layout), waits_for)
 
     def _drop_former_owners(self, layout: Layout) -> tuple[Layout | None, set[NodeId]]:
-        """Drop former owners from the layout once they have handed off all records and hints, or were removed."""
+        """Drop former owners from the layout once they have handed off all records and hints, or were removed.
+
+        A suspected member is not asked. It would give up its reaping rounds, although its response can make it stay.
+        """
         members = {record.id for record in self._cluster.table.members}
         former = layout.member_ids - self._paxos.voters
         former -= {member.id for member in self._desired}
         done = {node for node in former if node not in members or self._is_drained(node)}
-        return (without(done.__contains__, layout), set()) if done else (None, former)
+        alive = {node for node in former if self._state(node) == "alive"}
+        return (without(done.__contains__, layout), set()) if done else (None, alive)
 
     def _is_cleaned_up(self, member: NodeId) -> bool:
         report = self._reports.get(member)
