@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.direct_reads import IN_FLIGHT_MAX, LINEARIZABLE_IN_FLIGHT_MAX, WITNESS_WAIT_MS, paired_id
 from zdynamo.client.engine.events import Answered, Cancelled, Complete, Disconnected, Tick
-from zdynamo.client.engine.routing import MISSES_MAX, MISSES_PER_HIT, SUSPENDED_GETS
+from zdynamo.client.engine.routing import MISSES_MAX, MISSES_PER_HIT, SUSPENDED_GETS, SUSPENDED_MS
 from zdynamo.protocol.client import Absent, Found, Get, GetDigest, Overloaded, Refused, SiblingValue, Vote
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
@@ -94,7 +94,8 @@ def test_a_late_witness_is_abandoned(hedge_ms, deadline_ms, wait_ms):
     read.primary_votes()
 
     assert read.core.step(Tick(), wait_ms - 1) == []
-    assert is_fallback(read.core.step(Tick(), wait_ms))
+    *fallback, ping = read.core.step(Tick(), wait_ms)
+    assert is_fallback(fallback) and ping.address == read.second.address
     assert read.witness_votes() == read.witness_refuses() == []
     assert read.call.last is None
     assert is_ordinary(read.core)
@@ -185,6 +186,16 @@ def test_a_busy_witness_suspends_direct_reads():
 
     assert read.core.step(Answered(A, read.result), 0) == read.completed
     assert [is_ordinary(read.core) for _ in range(SUSPENDED_GETS + 1)] == [True] * SUSPENDED_GETS + [False]
+
+
+@pytest.mark.parametrize(("after_ms", "is_direct"), [(SUSPENDED_MS - 1, False), (SUSPENDED_MS, True)])
+def test_a_suspension_ends_with_time(after_ms, is_direct):
+    read = Read()
+    read.core.step(Answered(read.second.address, Overloaded(read.second.message.request, 50)), 0)
+
+    sends = read.core.step(call(GET, 5_000), after_ms)
+
+    assert any(type(each.message) is GetDigest for each in sends) == is_direct
 
 
 @pytest.mark.parametrize("event", [Tick(), Disconnected(A)])

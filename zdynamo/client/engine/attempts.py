@@ -242,6 +242,7 @@ class Attempts:
                 return self._on_unanswered(call, call.link, now_ms)
             case "voting":
                 assert call.direct is not None
+                self._health.ping(call.direct.witness, now_ms)  # If it stays silent, later gets avoid it.
                 return self.advance_direct(call, call.direct, call.direct.decide(), now_ms)
             case "delayed":
                 is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
@@ -280,7 +281,7 @@ class Attempts:
         send = self._send(call, link, now_ms)
         is_bulk = call.batch and is_large_batch(call.batch.requests, is_linearizable=call.policy.is_linearizable)
         if type(send.message) is Get and call.attempts == 1 and not (call.bound_to or is_bulk):
-            call.direct = begin_direct_read(self._routes, send.message, owners, link, self.calls.values())
+            call.direct = begin_direct_read(self._routes, send.message, owners, link, self.calls.values(), now_ms)
         if read := call.direct:
             return [Send(link.address, read.get), Send(read.witness.address, read.get_digest)]
         return [send]

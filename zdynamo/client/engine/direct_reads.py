@@ -54,6 +54,7 @@ class DirectRead(Struct):
     get: Get
     witness: Link
     get_digest: GetDigest
+    sent_at_ms: int
     primary_vote: Vote | None = None
     witness_response: ClientAnswer | None = None
 
@@ -62,11 +63,11 @@ class DirectRead(Struct):
         if response.request != self.get.request:
             self.witness_response = response
             if type(response) is Overloaded:
-                self.suspension.begin()
+                self.suspension.begin(self.sent_at_ms)
         elif type(response) is Vote:
             self.primary_vote = response
         else:  # The primary has coordinated or rejected the get.
-            self.suspension.on_miss()
+            self.suspension.on_miss(self.sent_at_ms)
             return response
         return self.decide() if self.primary_vote and self.witness_response else None
 
@@ -74,12 +75,14 @@ class DirectRead(Struct):
         """Return the result if two replicas reported the same version, or else a `Get` for `primary` to coordinate."""
         first, second = self.primary_vote, self.witness_response
         if first is None or second is None:
-            self.suspension.begin()
+            self.suspension.begin(self.sent_at_ms)
         elif type(second) is Vote and first.node != second.node and first.version == second.version and first.result:
             self.suspension.on_hit()
             return first.result
         discarded = first.result.siblings if first and type(first.result) is Found else ()
-        self.suspension.on_miss(weight=1 + sum(len(each.value) for each in discarded) // BYTES_PER_MISS)
+        self.suspension.on_miss(
+            self.sent_at_ms, weight=1 + sum(len(each.value) for each in discarded) // BYTES_PER_MISS
+        )
         return replace(self.get, layout=0, follows_vote=first is not None)
 
 
@@ -94,7 +97,7 @@ def is_large_batch(requests: Collection[ClientRequest], *, is_linearizable: bool
 
 
 def begin_direct_read(
-    routes: Routes, get: Get, owners: tuple[Link, ...], primary: Link, in_flight: Collection[InFlight]
+    routes: Routes, get: Get, owners: tuple[Link, ...], primary: Link, in_flight: Collection[InFlight], now_ms: int
 ) -> DirectRead | None:
     """Plan a get's first attempt as a client-coordinated read, or return None if a node must coordinate it.
 
@@ -104,9 +107,9 @@ def begin_direct_read(
     is_linearizable = get.bucket in routes.linearizable
     suspension = routes.linearizable_suspension if is_linearizable else routes.ordinary_suspension
     if len(in_flight) > (LINEARIZABLE_IN_FLIGHT_MAX if is_linearizable else IN_FLIGHT_MAX):
-        suspension.begin(gets=len(in_flight))  # Enough to batch all of the next such burst.
+        suspension.begin(now_ms, gets=len(in_flight))  # Enough to batch all of the next such burst.
         return None
-    if suspension.gets_left:
+    if suspension.gets_left and now_ms < suspension.ends_at_ms:
         suspension.gets_left -= 1
         return None
     topology = routes.topology
@@ -115,22 +118,23 @@ def begin_direct_read(
         return None
     if get.trace and is_sampled(get.trace):  # Only a coordinator produces the spans of the replicas.
         return None
-    if not is_linearizable:  # A proposer does not vote while it has a write of the key.
+    owners = owners or routes.owners(get)
+    if is_linearizable:  # Any majority suffices, and a proposer does not vote while it has a write of the key.
+        owners = tuple([link for link in owners if link.is_healthy])
+    else:
         for other in in_flight:  # A coordinator orders the get after this client's earlier write.
             if isinstance(other.request, WriteRequest) and other.request.key == get.key:
                 return None
-    witness = _choose_witness(
-        owners or routes.owners(get), primary, get.request, by_distance=is_linearizable and routes.has_zones
-    )
+    witness = _choose_witness(owners, primary, get.request, by_distance=is_linearizable and routes.has_zones)
     if witness is None:
         return None
     layout = topology.layout.number
     get_digest = GetDigest(paired_id(get.request), get.cluster, get.bucket, get.key, layout, get.token)
-    return DirectRead(suspension, primary, replace(get, layout=layout), witness, get_digest)
+    return DirectRead(suspension, primary, replace(get, layout=layout), witness, get_digest, now_ms)
 
 
 def _choose_witness(owners: tuple[Link, ...], primary: Link, request: bytes, *, by_distance: bool) -> Link | None:
-    """Return a second owner, if all owners are healthy and both are among the nearest.
+    """Return a second owner, if all of `owners` are healthy and both are among the nearest.
 
     A coordinator reaches a distant witness as quickly, and can wait longer for it. With a distant primary, which the
     first owner of a linearizable key can be, a miss would repeat the long round trip.

@@ -30,7 +30,8 @@ RUN_BYTES_MAX = 256 * 2**10
 PIPELINING_CALLS_MIN = 64  # A client with this many calls in flight is pipelining.
 PIPELINING_MS = 100  # It remains so for this long, because its calls complete in batches.
 SMALL_BYTES_MAX = 2**14  # The transfer time of a larger value makes its latency unpredictable.
-SUSPENDED_GETS = 128  # The number of ordinary gets after direct reads have proved too slow or impossible.
+SUSPENDED_MS = 1_000  # How long gets are ordinary after direct reads have proved too slow or impossible.
+SUSPENDED_GETS = 128  # A busy client tries again after this many, among which one miss costs little.
 MISSES_MAX = 128  # At this many, the cause is lasting. One hot key can make all gets in flight miss together.
 MISSES_PER_HIT = 3  # A direct read that succeeds saves about as much work as this many misses waste.
 
@@ -69,19 +70,21 @@ class Suspension(Struct):
 
     length: int = SUSPENDED_GETS
     gets_left: int = 0
+    ends_at_ms: int = NEVER_MS
     misses: int = 0  # Recent direct reads that needed a coordinator, less those that hits have paid for.
 
-    def begin(self, gets: int = SUSPENDED_GETS) -> None:
+    def begin(self, now_ms: int, gets: int = SUSPENDED_GETS) -> None:
         self.gets_left = gets if gets < self.length else self.length
+        self.ends_at_ms = now_ms + SUSPENDED_MS
 
     def on_hit(self) -> None:
         if self.misses:
             self.misses = max(0, self.misses - MISSES_PER_HIT)
 
-    def on_miss(self, weight: int = 1) -> None:
+    def on_miss(self, now_ms: int, weight: int = 1) -> None:
         self.misses = min(MISSES_MAX, self.misses + weight)
         if self.misses == MISSES_MAX:
-            self.begin()
+            self.begin(now_ms)
 
 
 class Routes:
