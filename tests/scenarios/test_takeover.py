@@ -49,12 +49,15 @@ class Cluster:
         for name, disk in self.simulation.disks.items():
             disk.slow_ms = (delay_ms, delay_ms) if name in names else (0, 0)
 
-    def load_first_owner(self):
-        """Let the first owner propose 80 writes in one turn."""
-        self.stall_first_owner(10)
-        for key in self.keys[2:82]:
-            self.simulation.request(self.first, self._write(key), lambda _: None)
+    def load_all_owners(self, via=""):
+        """Send a batch of 80 writes to each owner, or all of them through one node."""
+        for name in self.simulation.nodes:
+            writes = [self._write(key) for key in KEYS if self._owners(key)[0] == name][2:82]
+            self.simulation.request_all(via or name, writes, lambda _: None)
         self.simulation.run(30)
+
+    def load_through_third_owner(self):
+        self.load_all_owners(via=self.third)
 
     def store_large_value(self, mib=3):
         self.call(self.first, self.keys[0], value=bytes(mib * 2**20))
@@ -66,9 +69,9 @@ class Cluster:
         self.simulation.run(4)
         self.delay_commits([], 0)
 
-    def _write(self, key, value=b"v", deadline_ms=5_000):
+    def _write(self, key, value=b"v", deadline_ms=5_000, client=b"job....."):
         issued_ms = self.simulation.now("a").wall_ms
-        return Mutate(request_id(), "", deadline_ms, "exact", key, "put", issued_ms, value=value)
+        return Mutate(client + request_id()[8:], "", deadline_ms, "exact", key, "put", issued_ms, value=value)
 
     def _owners(self, key):
         node = self.simulation.nodes["a"]
@@ -89,7 +92,7 @@ def idle_failover_ms():
     return cluster.hedge()
 
 
-@pytest.mark.parametrize("work", [Cluster.load_first_owner, Cluster.store_large_value])
+@pytest.mark.parametrize("work", [Cluster.load_all_owners, Cluster.load_through_third_owner, Cluster.store_large_value])
 def test_a_delay_that_the_work_explains_causes_no_claim(work):
     cluster = Cluster()
     work(cluster)
@@ -99,7 +102,7 @@ def test_a_delay_that_the_work_explains_causes_no_claim(work):
 
 def test_work_that_has_ended_explains_no_delay():
     cluster = Cluster()
-    cluster.load_first_owner()
+    cluster.load_all_owners()
     cluster.simulation.run(3_000)
 
     assert claims_after_a_long_turn(cluster) > 0
@@ -113,13 +116,34 @@ def test_a_request_with_a_short_deadline_leaves_a_frozen_owner_in_time():
     assert cluster.hedge(deadline_ms=100) < 100
 
 
-def test_a_queue_does_not_delay_the_takeover_from_a_frozen_owner():
+@pytest.mark.parametrize(("client", "hedge_after_ms"), [(b"job.....", 80), (b"worker..", 0)])
+def test_a_queue_does_not_delay_the_takeover_from_a_frozen_owner(client, hedge_after_ms):
     cluster = Cluster()
-    cluster.load_first_owner()
+    cluster.load_all_owners()
     cluster.simulation.nodes[cluster.first].pause()
-    cluster.simulation.run(100)  # A client with this queue waits at least for its usual latency before it hedges.
+    cluster.simulation.run(hedge_after_ms)  # A client waits at least for its usual latency before it hedges.
 
-    assert cluster.hedge() <= 1.2 * idle_failover_ms()
+    assert cluster.hedge(client=client) <= 1.2 * idle_failover_ms()
+
+
+def test_the_batches_of_another_client_do_not_keep_a_request_at_a_slow_owner():
+    cluster = Cluster()
+    cluster.load_all_owners()
+    before = cluster.claims
+    cluster.stall_first_owner(65)
+
+    assert cluster.hedge(client=b"worker..") < 65
+    assert cluster.claims > before
+
+
+def test_a_node_forgets_a_client_whose_queue_has_ended():
+    cluster = Cluster()
+    cluster.simulation.run(3_000)
+
+    cluster.call(cluster.first, cluster.keys[0], client=b"worker..")
+
+    requests = cluster.simulation.nodes[cluster.first].node._dispatcher._begin_linearizable.__self__
+    assert list(requests._takeover._busy_until_ms) == [b"worker.."]
 
 
 def test_no_request_waits_for_an_owner_that_another_request_has_found_faulty():

@@ -57,7 +57,6 @@ from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.linearizable.recovery import Recovery
 from zdynamo.core.linearizable.requests import LinearizableRequests
 from zdynamo.core.linearizable.stale_registers import StaleRegisters
-from zdynamo.core.linearizable.takeover import TakeoverRule
 from zdynamo.core.listing.router import ListingRouter
 from zdynamo.core.peers.clock_monitor import ClockMonitor
 from zdynamo.core.peers.fencing import FENCED, Fence
@@ -218,12 +217,11 @@ class Node:
         self._admission = Admission(context)
         self._proposer = Proposer(context, random)
         direct_reads = self._direct_reads = DirectReads(context)
-        takeover = TakeoverRule(context)
-        linearizable = LinearizableRequests(context, self._proposer, direct_reads, takeover)
+        linearizable = LinearizableRequests(context, self._proposer, direct_reads)
         dispatcher = self._dispatcher = Dispatcher(context, dots, on_peer_round, linearizable.begin, direct_reads)
         catch_up = CatchUp(context, on_peer_round, self._stale_registers)
         return [
-            replica_handlers, dispatcher, direct_reads, self._proposer, Acceptor(context, on_peer_round, takeover),
+            replica_handlers, dispatcher, direct_reads, self._proposer, Acceptor(context, on_peer_round),
             catch_up, Recovery(context, catch_up), Voters(context),
             ListingRouter(context, self._admission, dispatcher.route), Subscriptions(context),
         ]  # fmt: skip

@@ -30,6 +30,8 @@ def read_directly(owners, primary, witness, key=b"k"):
     digest = GetDigest(owners.next_id(), "", BUCKET, key, owners.layout.number)
     second = owners.response(owners.send(witness, digest))
     first = owners.response(owners.send(primary, new_get(owners, key)))
+    if type(first) is Found:  # A client accepts an ordinary response without a witness.
+        return first.siblings[0].value
     if not (type(first) is Vote and type(second) is Vote and first.version == second.version):
         return MISS
     return first.result.siblings[0].value if type(first.result) is Found else None
@@ -147,6 +149,55 @@ def test_a_get_follows_the_writes_that_the_holder_has_forwarded_to_the_first_own
     owners.put("b", b"z", attempt=1)
 
     assert read_directly(owners, "b", "c") == MISS
+
+
+def taken_over():
+    """Return owners of which `b` and `c` have `y`, from a term that `b` holds. `a` is down, and still has `x`."""
+    owners = written()
+    owners.adopt("bc", down="a", level=NEWEST)
+    owners.run(owners.put("b", b"y"), "bc")
+    return owners
+
+
+def test_only_the_current_majority_serves_a_direct_read_while_the_first_owner_is_down():
+    owners = taken_over()
+
+    assert [read_directly(owners, *pair) for pair in ("bc", "ba", "ab", "ac")] == [b"y", MISS, MISS, MISS]
+
+
+def test_a_later_owner_finds_no_witness_once_the_first_owner_has_returned_without_its_knowledge():
+    owners = taken_over()
+    owners.adopt("c", level=NEWEST)
+    owners.adopt("a", down="b", level=NEWEST)
+    owners.run(owners.put("a", b"z"), "ac")
+
+    assert (owners.register("b").value, owners.register("c").value) == (b"y", b"z")
+    assert [read_directly(owners, "b", witness) for witness in "ac"] == [MISS, MISS]
+
+
+def test_a_later_owner_rewrites_a_register_of_an_earlier_term_before_it_votes():
+    owners = with_uncommitted_value()
+    owners.copy("a", "b")
+    owners.run(owners.put("b", b"", key=b"other"), "ab")
+    owners.adopt("b", down="a", level=NEWEST)
+
+    assert read_directly(owners, "b", "a") == MISS
+
+
+def test_a_removed_owner_is_no_witness_but_the_others_continue():
+    owners = written()
+    owners.adopt("ab", members=owners.views["a"].members[:2], level=NEWEST)
+
+    assert [read_directly(owners, "a", witness) for witness in "bc"] == [b"x", MISS]
+
+
+def test_no_owner_of_a_moving_partition_votes():
+    owners = written(members="abcd")
+    owners.decide("abc", "abd", step="taking", adopted_by="")
+    owners.adopt("abcd", level=NEWEST)
+    owners.run(owners.put("a", b"y"), "abcd")
+
+    assert read_directly(owners, "a", "b") == MISS
 
 
 def test_a_forwarded_get_is_proposed():

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Send
-from zdynamo.core.linearizable.takeover import TakeoverRule
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import stamp_of
@@ -30,10 +29,9 @@ from zdynamo.protocol.linearizable import (
 class Acceptor(Service):
     """Votes on the proposals of other owners."""
 
-    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound, takeover: TakeoverRule) -> None:
+    def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
         super().__init__(context)
         self._on_peer_round = on_peer_round
-        self._takeover = takeover
         self._votes = self._replica.votes
 
     def handlers(self) -> Handlers:
@@ -53,7 +51,6 @@ class Acceptor(Service):
         effects = self._inspect(sender, message.group)
         if effects is None:
             return []
-        self._takeover.on_bundle(len(message.group))
         votes, size = [], 0
         for ballot in message.group:
             vote = self._vote(ballot)

@@ -53,13 +53,12 @@ BAD_CONTEXT = "the context does not belong to this key of a linearizable bucket:
 class LinearizableRequests(Service):
     """The entry point for the gets and writes of linearizable buckets."""
 
-    def __init__(
-        self, context: NodeContext, proposer: Proposer, direct_reads: DirectReads, takeover: TakeoverRule
-    ) -> None:
+    def __init__(self, context: NodeContext, proposer: Proposer, direct_reads: DirectReads) -> None:
         super().__init__(context)
         self._proposer = proposer
         self._direct_reads = direct_reads
-        self._forwards = ProposerForwards(context, self._take_over, takeover)
+        self._takeover = TakeoverRule(context)
+        self._forwards = ProposerForwards(context, self._take_over, self._takeover)
 
     def begin(
         self, origin: Origin, message: DataRequest, key: bytes, partition: int, due_ms: int, hops: int
@@ -68,21 +67,29 @@ class LinearizableRequests(Service):
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
             return answer(origin, Refused(message.request, reason))
+        self._takeover.on_request(message)
         command = Command(origin, message.request, key, partition, due_ms)
         if not self._proposer.can_propose(partition):
             return self._forward_to_voters(command, message, hops)
-        if type(message) is Get and type(origin) is bytes and (vote := self._vote(origin, message, key, partition)):
-            return [Reply(origin, vote, after=0)]
         owners = self._placement.readers[partition]
         if _may_relay(origin, hops, owners):
             command.relay = partial(self._relay, message, hops)
         if owners[0] == self._placement.me or hops >= HOPS_MAX:
-            return self._propose(command, message)
+            return self._vote_or_propose(command, message)
         return self._route(command, message, hops)
+
+    def _vote_or_propose(self, command: Command, message: DataRequest) -> list[Effect]:
+        """Serve a request here. A vote only replaces a proposal, so a get takes the same route as the key's writes."""
+        origin = command.origin
+        if type(message) is Get and type(origin) is bytes:
+            vote = self._vote(origin, message, command.key, command.partition)
+            if vote:
+                return [Reply(origin, vote, after=0)]
+        return self._propose(command, message)
 
     def _vote(self, client: bytes, get: Get, key: bytes, partition: int) -> Vote | None:
         """Return the result of a direct read, which a second owner must confirm, or None if it needs a proposal."""
-        if not get.layout or self._direct_reads.is_busy or self._placement.readers[partition][0] != self._placement.me:
+        if not get.layout or self._direct_reads.is_busy:
             return None
         term = self._proposer.idle_term(key, partition)
         copy = self._direct_reads.read_register(key, get.layout) if term else None
@@ -109,7 +116,8 @@ class LinearizableRequests(Service):
             return self._forwards.begin(forwarding, [*prompt, placement.me])
         states = [placement.members[owner].state for owner in earlier if owner in placement.members]
         relayed = command.relay(command) if command.relay and "unreachable" in states else []
-        return relayed or self._propose(command, message) + self._forwards.ping(owners)
+        compared = owners if self._forwards.available_peers(earlier) else ()  # Pings show when a lag has ended.
+        return relayed or self._vote_or_propose(command, message) + self._forwards.ping(compared)
 
     def _relay(self, message: DataRequest, hops: int, command: Command) -> list[Effect]:
         """Let another owner choose the proposer of a command. Return [] if none is available."""

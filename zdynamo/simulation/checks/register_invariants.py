@@ -128,7 +128,10 @@ class RegisterObserver:
             return
         vote = self._votes.pop(outcome.request, None)
         if vote and vote.result is outcome:
+            self._update_layouts()
+            owners = self._layouts[max(self._layouts)].owners[partition_of_storage_key(key)]
             self.counts["direct reads"] += 1
+            self.counts["direct reads from a later owner"] += vote.node in owners[1:]
             self.counts["direct reads in batches"] += is_batched
             if isinstance(outcome, Found) and len(outcome.siblings[0].value) > SMALL_BYTES:
                 self.counts["direct reads of large values"] += 1
@@ -147,7 +150,6 @@ class RegisterObserver:
         copies = [copy for copy in self._synced[key] if digest_of(copy[1]) == digest]
         term = decode_register(copies[0][1]).term if copies else 0
         acceptors = {node for node, _, promised in copies if promised <= term}  # A later copy commits nothing.
-        self._update_layouts()
         if len(acceptors) < self._smallest_majority(key):
             self._report("reads-are-committed", "a direct read returned a register that no majority has accepted", key)
         held_since_ms = self._held_since_ms[partition_of_storage_key(key)]

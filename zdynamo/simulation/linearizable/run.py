@@ -64,7 +64,7 @@ BUNDLED_EVERY = 3  # One in this many seeds runs the `BUNDLED` workload.
 BUNDLED_COMMIT_MS = (1, 20)  # Its commits take this long, so that crashes and power cuts interrupt some of them.
 READ_HEAVY_EVERY = 6  # One in this many seeds runs the `READ_HEAVY` workload.
 READ_HEAVY_CLUSTERS = ((3, 3), (3, 3), (3, 4))  # With N=5, no read is direct.
-READ_HEAVY_LANES = 2  # With more faults at a time, some owner is nearly always down, and no read is direct.
+READ_HEAVY_LANES = 2  # With more faults at a time, few reads are direct.
 READ_HEAVY_FAULTS = ("stall-accept", "isolate", "one-way")  # Added to its faults, because they change terms.
 LONG_TTL_MS = 600_000  # Outlasts the run, but not the error of a minority's clocks.
 MARGIN_MS = 1_000  # The sessions work this long before and after that error.
