@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from fault_tests.workloads.clients import LoadClient
 from harness.cluster import wait_until
-from harness.releases import COMMITS, ROOT, build_release
+from harness.releases import COMMITS, ROOT, build_release, full_version
 from harness.sample_data import DATA_TYPES, text_of
 from msgspec import msgpack
 from support.cli import ENVIRONMENT, as_text, zdynamo
@@ -160,13 +160,14 @@ def test_a_cluster_with_every_bucket_type_upgrades_rolls_back_and_finalizes_unde
         reader = cluster.stack.enter_context(closing(LoadClient("reader", cluster.seeds, deadline_ms=WAIT_S * 1_000)))
         cluster.restart("db1", CURRENT)
         assert count_direct_reads(cluster, reader) == 0
-        assert f"db2 runs zdynamo {release}.0: upgrade it to 0.7" in cluster.command("upgrade", "finalize").stderr
+        refusal = cluster.command("upgrade", "finalize").stderr
+        assert f"db2 runs zdynamo {full_version(release)}: upgrade it to 0.7" in refusal
         for name in NAMES[1:3]:
             cluster.restart(name, CURRENT)
         status = json.loads(cluster.command("upgrade", "status", "--json").stdout)
         assert (status["level"], status["can_roll_back"], status["oldest_release"]) == (level, True, release)
 
-        for python, version in ((cluster.old_python, f"{release}.0"), (CURRENT, __version__)):
+        for python, version in ((cluster.old_python, full_version(release)), (CURRENT, __version__)):
             for name in NAMES[:3]:
                 cluster.restart(name, python)
             assert cluster.members("version") == [version] * 3
@@ -184,7 +185,7 @@ def test_a_release_of_the_same_level_mixes_with_current_nodes_and_rolls_back_und
         monkeypatch.setenv("ZDYNAMO_TOKEN", cluster.environment["ZDYNAMO_TOKEN"])
         reader = cluster.stack.enter_context(closing(LoadClient("reader", cluster.seeds, deadline_ms=WAIT_S * 1_000)))
 
-        for python, version in ((CURRENT, __version__), (cluster.old_python, f"{release}.0")):
+        for python, version in ((CURRENT, __version__), (cluster.old_python, full_version(release))):
             for name in NAMES[:3]:
                 cluster.restart(name, python)
                 wait_until(lambda: count_direct_reads(cluster, reader) > 0, WAIT_S)

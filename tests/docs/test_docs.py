@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 from generate.site import ROOT_PAGES
-from harness.releases import COMMITS
+from harness.releases import COMMITS, full_version
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *(ROOT / name for name in ROOT_PAGES), *sorted((ROOT / "docs").rglob("*.md"))]
@@ -75,9 +75,14 @@ def test_the_section_that_the_restore_manifest_names_exists(site: dict[str, Any]
 def test_the_changelog_states_the_commit_of_every_release() -> None:
     text = (ROOT / "CHANGELOG.md").read_text()
 
-    commits = re.findall(r"^## (\d+\.\d+).*\n\nCommit `(\w+)`", text, re.MULTILINE)
+    commits = re.findall(r"^## ([\d.]+).*\n\nCommit `(\w+)`", text, re.MULTILINE)
 
-    assert dict(commits) == COMMITS
+    stated = {full_version(version): commit for version, commit in commits}
+    assert stated == {full_version(release): commit for release, commit in COMMITS.items()}
+
+
+def test_a_release_has_a_patch_number_of_zero_unless_it_names_another() -> None:
+    assert [full_version(release) for release in ("0.10", "0.10.1", "1.0")] == ["0.10.0", "0.10.1", "1.0.0"]
 
 
 def test_every_source_path_in_the_docs_exists() -> None:

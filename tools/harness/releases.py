@@ -11,7 +11,7 @@ from pathlib import Path
 from filelock import FileLock
 
 ROOT = Path(__file__).resolve().parents[2]
-COMMITS = {
+COMMITS = {  # Oldest first. "0.10" stands for 0.10.0, and a patch release has all three parts, as in "0.10.1".
     "0.1": "0a806c2",
     "0.2": "05beac6",
     "0.3": "6a29863",
@@ -59,6 +59,11 @@ class Release:
     def command(self) -> Path:
         """The release's `zdynamo` executable."""
         return self.python.with_name("zdynamo")
+
+
+def full_version(release: str) -> str:
+    """Return the three-part version of a key of COMMITS."""
+    return f"{release}.0" if release.count(".") == 1 else release
 
 
 def build_release(version: str) -> Release:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from harness.cluster import description_of, node_status, run_zdynamo, wait_until
 from harness.output import Progress
-from harness.releases import build_release
+from harness.releases import build_release, full_version
 
 from fault_tests.experiment.history import RebalanceSpan, Recorder, UpgradeSpan
 from fault_tests.experiment.plan import Plan
@@ -113,7 +113,7 @@ def _require_nodes_of(release: str, cluster: ChaosCluster) -> None:
 
 
 def _require_release(program: str, version: str, release: str) -> None:
-    if version.removesuffix(".0") != release:
+    if version != full_version(release):
         raise ClusterFailed(f"{program} runs {version} before the upgrade, but the plan requires {release}")
 
 
