@@ -121,7 +121,7 @@ def test_a_cluster_that_does_not_start_fails_the_run_without_ending_it():
     table = availability.run(Options(["etcd-follower"], ["kill", "pause"], rounds=1, etcd="false"))
 
     assert len(table.problems) == 2
-    assert 'One round of "etcd follower" in the column "Paused" ended with an error, and is missing.' in render(table)
+    assert 'One round of "etcd follower" in the column "Frozen" ended with an error, and is missing.' in render(table)
 
 
 class Member:

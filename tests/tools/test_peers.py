@@ -48,8 +48,8 @@ def test_the_page_has_a_ratio_only_for_equal_guarantees_and_reports_errors() -> 
 
     text = "\n".join(render(peers.Comparison(rows, {}, rounds=3, seconds=2.0)))
 
-    assert "| Gets, 64 in flight | 20 (10 to 40) | 80 (80 to 80), 6 failed | 0.25 (0.12 to 0.5) |" in text
-    assert "| Gets, 64 in flight | 20 (10 to 40) | - | - |" in text
+    assert "| Gets, 64 pipelined | 20 (10 to 40) | 80 (80 to 80), 6 failed | 0.25 (0.12 to 0.5) |" in text
+    assert "| Gets, 64 pipelined | 20 (10 to 40) | - | - |" in text
 
 
 def test_only_etcd_3_5_or_later_is_accepted(tmp_path: Path) -> None:

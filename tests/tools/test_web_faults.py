@@ -6,6 +6,7 @@ from wsgiref.simple_server import make_server
 import pytest
 import redis
 from benchmarks.failures import web_sessions
+from benchmarks.failures.web_phases import Boundary, Phase, Run, summarize
 from benchmarks.redis_gateway.servers import NO_PERSISTENCE, find_program, running_redis
 from benchmarks.sections.web import render
 from benchmarks.web.redis_clients import SERVICE, WaitingConnection
@@ -14,6 +15,7 @@ from fault_tests.browsing.recipes import SECTIONS, read_recipe
 from fault_tests.browsing.users import Timeline, User
 from fault_tests.browsing.verdict import Page, judge
 from harness.cluster import wait_until
+from msgspec.structs import asdict
 from support.hosts import needs_hosts
 
 from zdynamo.console import WrongUsage
@@ -76,12 +78,24 @@ def test_a_recipe_that_a_release_lacks_is_refused():
 @pytest.mark.release
 @pytest.mark.timeout(300)
 def test_the_redis_client_that_waits_loses_nothing_in_a_planned_restart():
-    options = web.Options(faults=["restart"], seconds=1, rate=20, workers=1)
+    options = web_sessions.Options(faults=["restart"], seconds=1, rate=20, warm_up_seconds=1, healthy_seconds=1)
 
-    [verdict] = web_sessions.run_on_redis(options, find_program("redis-server")).recipes.values()
+    verdict = web_sessions.run_on_redis(options, find_program("redis-server"))
 
     assert "restart" in verdict.by_fault and verdict.races > 0
     assert [problem for problem in verdict.problems if "raced" not in problem] == []
+
+
+@needs_hosts
+@pytest.mark.release
+@pytest.mark.timeout(300)
+def test_the_benchmark_measures_both_phases_on_nodes_without_gateways(few_partitions):
+    options = web_sessions.Options(faults=["kill"], seconds=1, rate=20, warm_up_seconds=1, healthy_seconds=1)
+
+    run = web_sessions.run_on_zdynamo(options)
+
+    assert run.problems == []
+    assert [name for name, phase in run.phases.items() if phase.p50_ms > 0 and phase.cores > 0] == ["healthy", "faults"]
 
 
 class FailoverAfterTwoWaits:
@@ -119,22 +133,48 @@ def test_the_redis_client_that_waits_does_not_confirm_a_repeated_delete_that_no_
             replica.process.resume()
 
 
+def test_a_phase_has_only_the_pages_and_the_cpu_time_between_its_boundaries():
+    latencies_ms = {69: 900, 70: 5, 75: 7, 79: 30, 80: 800}
+    pages = [Page(visitor="ada", action="view", due_s=due_s, latency_ms=ms) for due_s, ms in latencies_ms.items()]
+
+    phase = summarize(pages, Boundary(at_s=70, busy_s=100), Boundary(at_s=80, busy_s=112))
+
+    assert phase == Phase(p50_ms=7, p999_ms=30, max_ms=30, cores=1.2)
+
+
+def run_with_one_failed_page(latency_ms):
+    page = Page(visitor="ada", action="view", status=500, fault="kill", latency_ms=latency_ms)
+    healthy = Phase(p50_ms=3, p999_ms=3, max_ms=3, cores=0.5)
+    faults = Phase(p50_ms=latency_ms, p999_ms=latency_ms, max_ms=latency_ms, cores=1.5)
+    return Run(**asdict(judge([page])), phases={"healthy": healthy, "faults": faults})
+
+
+@pytest.mark.parametrize(("latency_ms", "is_slow"), [(299, False), (300, True)])
+def test_the_benchmark_checks_the_pages_and_the_tail_latency_during_the_faults(latency_ms, is_slow):
+    problems = list(web_sessions.find_problems(run_with_one_failed_page(latency_ms)))
+
+    assert "failed pages: 1 (fault: kill)" in problems
+    assert any("p99.9" in problem for problem in problems) == is_slow
+
+
 def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls():
-    pages = [Page(visitor="ada", action="view", status=500, fault="kill", latency_ms=ms) for ms in (1, 900, 2)]
     result = web_sessions.Comparison(
-        runs={"zdynamo": [judge([each]) for each in pages], "Redis": []},
+        runs={"zdynamo": [run_with_one_failed_page(latency_ms) for latency_ms in (1, 900, 2)], "Redis": []},
         default_timeout=judge([Page(visitor="ada", action="view", latency_ms=31_200)]),
         versions=dict.fromkeys(["Redis", "Django", "redis-py"], "1"),
         faults=["kill"],
         rate=100,
         seconds=5.0,
         rounds=3,
+        warm_up_seconds=70.0,
+        healthy_seconds=10.0,
     )
 
     text = "\n".join(render(result))
 
     assert "| zdynamo | 3 | 3 | 0 | 0 | 0 | 0 |\n" in text
-    assert "| zdynamo | 2 (1 to 900) | 2 (1 to 900) |\n" in text
+    assert "| zdynamo | 3 (3 to 3) | 2 (1 to 900) | 0.5 (0.5 to 0.5) | 1.5 (1.5 to 1.5) |\n" in text
+    assert "| zdynamo | 2 (1 to 900) |\n" in text
     assert "31 s, and 0 failed." in text
     assert '"Redis" lacks 3 of the rounds' in text
-    assert "missed its p99.9 target of 300 ms in 1 of 3 rounds" in text
+    assert "In 1 of 3 rounds, zdynamo's p99.9 exceeded the 300 ms" in text

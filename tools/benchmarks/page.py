@@ -8,6 +8,7 @@ from typing import Any, get_type_hints
 
 import msgspec
 import peers
+from harness.output import format_figure
 from msgspec import Struct, field
 
 from benchmarks.failures import availability, web_sessions
@@ -50,6 +51,7 @@ class SavedRun(Struct):
 
     environment: str  # The version, the machine and the month.
     result: Any = field(name="comparison")  # In JSON types.
+    fsync_ms: float | None = None  # Measured just before the run.
 
 
 def write_page(runs: Mapping[str, SavedRun], folder: Path) -> Path:
@@ -74,7 +76,8 @@ def decode_result(name: str, run: SavedRun) -> Any:
 
 def _render(name: str, run: SavedRun) -> Iterator[str]:
     yield from SECTIONS[name].render(decode_result(name, run))
-    yield f"*{run.environment}* (`--only {name}`)."
+    fsync = "" if run.fsync_ms is None else f", fsync in {format_figure(run.fsync_ms)} ms"
+    yield f"*{run.environment}{fsync}* (`--only {name}`)."
 
 
 def _wrap(block: str) -> str:

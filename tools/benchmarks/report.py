@@ -1,6 +1,6 @@
 """Measure the results on the benchmarks page, and rewrite docs/reference/benchmarks.md (`make bench`).
 
-A whole run takes up to an hour on an otherwise idle machine. It needs root, etcd 3.5 or later, Redis and PostgreSQL.
+A whole run takes about an hour on an otherwise idle machine. It needs root, etcd 3.5 or later, Redis and PostgreSQL.
 Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is finally rendered from that
 file. A section that cannot be measured keeps its saved result, and the run continues with the next.
 
@@ -22,11 +22,13 @@ from typing import Annotated, Any
 
 import msgspec
 import peers
+from harness.machine import measure_fsync_ms, read_cpu_model
 from harness.runner import CheckedResult
 from msgspec import Struct
 from msgspec.structs import replace
 
 import zdynamo
+from benchmarks.failures import web_sessions
 from benchmarks.page import PUBLISHED, SECTIONS, SavedRun, write_page
 from benchmarks.redis_gateway.servers import RedisServer, find_program
 from benchmarks.systems.etcd import require_supported_etcd
@@ -45,6 +47,7 @@ class Options(Struct):
     redis: RedisServer = "redis-server"
     etcd: Annotated[str, "the etcd executable", {"metavar": "PATH"}] = "etcd"
     data: Annotated[Path | None, "directory that keeps the initial data of service-level for later runs"] = None
+    web_baseline: Annotated[str, "add this release to the section web", {"choices": web_sessions.BASELINES}] = ""
     folder: Annotated[Path, "output directory"] = PUBLISHED.parent
 
 
@@ -82,6 +85,8 @@ def tool_options(name: str, options: Options) -> Any:
     if tool is peers:  # Its defaults include unpublished rows, and it can compare several versions of a program.
         values |= {"redis": [options.redis], "etcd": [options.etcd]}
         return replace(peers.PUBLISHED, **values)
+    if tool is web_sessions:
+        values["baseline"] = options.web_baseline
     return tool.Options(**values)
 
 
@@ -106,6 +111,7 @@ def _read(path: Path) -> Report:
 
 def _measure(name: str, options: Options, report: Report) -> None:
     """Add a section's result and problems to the report. A result is kept even if it fails its checks."""
+    fsync_ms = measure_fsync_ms()
     try:
         result = SECTIONS[name].tool.run(tool_options(name, options))
     except Exception as error:  # Even a bug in one tool must not end an hour's run.
@@ -115,7 +121,7 @@ def _measure(name: str, options: Options, report: Report) -> None:
             traceback.print_exc()
         report.problems.append(f"section {name} was not measured: {error}")
         return
-    report.sections[name] = SavedRun(_describe_environment(), msgspec.to_builtins(result))
+    report.sections[name] = SavedRun(_describe_environment(), msgspec.to_builtins(result), fsync_ms)
     if not getattr(result, "holds", True):
         problems = getattr(result, "problems", None) or ["a check failed; see its figures on the page"]
         report.problems += [f"section {name}: {problem}" for problem in problems]
@@ -123,5 +129,5 @@ def _measure(name: str, options: Options, report: Report) -> None:
 
 def _describe_environment() -> str:
     cores = len(os.sched_getaffinity(0))
-    machine = f"{cores} {'core' if cores == 1 else 'cores'} ({platform.machine()}), Python {platform.python_version()}"
+    machine = f"{cores} {'core' if cores == 1 else 'cores'} ({read_cpu_model()}), Python {platform.python_version()}"
     return f"zdynamo {zdynamo.__version__}, {machine}, {datetime.now(UTC):%B %Y}"

@@ -23,7 +23,7 @@ import itertools
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -111,31 +111,41 @@ class Experiment:
         self._store = store
         self._hosts = hosts
         self._folder = folder
-        self._timeline = Timeline()
-        self._pages: dict[str, list[Page]] = {recipe.name: [] for recipe in recipes}
+        self.timeline = Timeline()
+        self.pages: dict[str, list[Page]] = {recipe.name: [] for recipe in recipes}
         self._users = max(1, options.rate // PAGES_PER_USER_S)
         self._threads = ThreadPoolExecutor(len(recipes) * (self._users + 1))
 
     def run(self, faults: Iterable[tuple[Fault, str]]) -> Result:
         """Inject each fault into its server, and judge the pages. Raises: ClusterFailed."""
+        with self.browsing():
+            self.inject_all(faults, starts_workers=True)
+        return self.judge()
+
+    @contextmanager
+    def browsing(self) -> Iterator[None]:
+        """Run the sites and their users during the block, and briefly afterwards. Raises: ClusterFailed."""
         with self._threads, ExitStack() as servers:
             ports = [
                 servers.enter_context(self._web_server(recipe, recipe.name, workers=self._options.workers))
                 for recipe in self._recipes
             ]
-            self._timeline = Timeline()
+            self.timeline = Timeline()
             try:
                 users = [user for site in zip(self._recipes, ports, strict=True) for user in self._start_users(*site)]
-                self._inject_all(faults)
-                self._timeline.recovered_s = self._timeline.elapsed_s()
-                self._timeline.end_s = max(self._timeline.recovered_s + HEALTHY_SECONDS, self._options.min_seconds)
+                yield
+                self.timeline.recovered_s = self.timeline.elapsed_s()
+                self.timeline.end_s = max(self.timeline.recovered_s + HEALTHY_SECONDS, self._options.min_seconds)
                 for user in users:
                     user.result()
             finally:
-                self._timeline.end_s = 0.0
-        for name, pages in self._pages.items():
+                self.timeline.end_s = 0.0
+
+    def judge(self) -> Result:
+        """Save and judge the pages of each site."""
+        for name, pages in self.pages.items():
             (self._folder / name / "pages.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(pages))
-        verdicts: dict[str, Verdict] = {recipe.name: self._judge(recipe) for recipe in self._recipes}
+        verdicts: dict[str, Verdict] = {recipe.name: self._judge_site(recipe) for recipe in self._recipes}
         problems = [f"{name}: {problem}" for name, verdict in verdicts.items() for problem in verdict.problems]
         return Result(verdicts, problems=problems)
 
@@ -147,17 +157,18 @@ class Experiment:
         rate = self._options.rate
         for number in range(self._users):
             schedule = itertools.count(start=number / rate, step=self._users / rate)
-            user = User(f"user{number}", port, self._timeline, schedule, self._pages[recipe.name])
+            user = User(f"user{number}", port, self.timeline, schedule, self.pages[recipe.name])
             yield self._threads.submit(user.browse, races=recipe.has_races)
 
-    def _inject_all(self, faults: Iterable[tuple[Fault, str]]) -> None:
+    def inject_all(self, faults: Iterable[tuple[Fault, str]], *, starts_workers: bool) -> None:
+        """Inject each fault and await the recovery. With `starts_workers`, start a worker in each kind of fault."""
         with suppress(ClusterFailed):  # The verdict reports a site that serves no login.
             wait_until(self._has_logins)
         for number, (fault, victim) in enumerate(faults, start=1):
-            pages = sum(map(len, self._pages.values()))
-            note(f"fault {number} at {self._timeline.elapsed_s():.1f} s, after {pages:,} pages: {fault} {victim}")
-            starting = self._recipes if fault != self._timeline.fault else ()
-            self._timeline.fault = fault
+            pages = sum(map(len, self.pages.values()))
+            note(f"fault {number} at {self.timeline.elapsed_s():.1f} s, after {pages:,} pages: {fault} {victim}")
+            starting = self._recipes if starts_workers and fault != self.timeline.fault else ()
+            self.timeline.fault = fault
             with injected(fault, [victim], self._store, self._hosts):
                 visits = [self._threads.submit(self._visit_new_worker, recipe, number) for recipe in starting]
                 time.sleep(self._options.seconds)
@@ -169,18 +180,18 @@ class Experiment:
 
     def _has_logins(self) -> bool:
         """Return True once half of each site's users have tried to log in, so that a fault can log them out."""
-        return all(2 * sum(page.action == "login" for page in pages) >= self._users for pages in self._pages.values())
+        return all(2 * sum(page.action == "login" for page in pages) >= self._users for pages in self.pages.values())
 
     def _visit_new_worker(self, recipe: Recipe, fault_number: int) -> None:
         """Start a worker on its own port, so that no other can serve its pages, and visit it without pauses."""
         name = f"{recipe.name}-fault{fault_number}"
         with self._web_server(recipe, name, workers=1) as port:
-            schedule = (self._timeline.elapsed_s() for _ in itertools.count())
-            User(name, port, self._timeline, schedule, self._pages[recipe.name]).visit(races=recipe.has_races)
+            schedule = (self.timeline.elapsed_s() for _ in itertools.count())
+            User(name, port, self.timeline, schedule, self.pages[recipe.name]).visit(races=recipe.has_races)
 
-    def _judge(self, recipe: Recipe) -> Verdict:
+    def _judge_site(self, recipe: Recipe) -> Verdict:
         return judge(
-            self._pages[recipe.name],
+            self.pages[recipe.name],
             p999_limit_ms=self._options.p999_ms if recipe.is_native and not self._options.short else 0,
         )
 

@@ -9,6 +9,7 @@ from subprocess import PIPE, Popen
 
 import msgspec
 import psutil
+from harness.machine import read_busy_seconds
 from harness.measurement import percentile
 from harness.resources import cpu_seconds
 from msgspec import Struct
@@ -66,9 +67,8 @@ class Clients:
             process.stdin.flush()
 
     def read_usage(self, nodes: Sequence[Popen[bytes]]) -> Usage:
-        machine = psutil.cpu_times()
-        busy_s = machine.user + machine.nice + machine.system + machine.irq + machine.softirq
-        return Usage(time.monotonic(), sum(_cpu_s(self._processes).values()), _cpu_s(nodes), busy_s, machine.steal)
+        clients_s = sum(_cpu_s(self._processes).values())
+        return Usage(time.monotonic(), clients_s, _cpu_s(nodes), read_busy_seconds(), psutil.cpu_times().steal)
 
     def finish(self) -> Trace:
         """End the load, and return all calls once they have ended. Raises: SystemFailed."""

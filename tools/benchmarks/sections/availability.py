@@ -29,7 +29,7 @@ because it could be applied twice."""
 FAULTS: dict[Fault, str] = {
     "none": "Healthy",
     "kill": "Killed",
-    "pause": "Paused",
+    "pause": "Frozen",
     "slow": "Slow",
     "isolate": "Isolated",
 }

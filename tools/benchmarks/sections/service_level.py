@@ -26,7 +26,7 @@ SITUATIONS: dict[Work, str] = {
     "expiry": "Wave of {keys:,} expiries",
     "join": "Join",
     "refill": "Refill of a lost disk",
-    "pause": "One node paused",
+    "pause": "One node frozen",
     "kill": "One node killed",
 }
 

@@ -8,9 +8,17 @@ from benchmarks.failures.web_sessions import DEFAULT_TIMEOUT_RATE, DEFAULTS, OUR
 from benchmarks.redis_gateway.sentinels import FAILOVER_TIMEOUT_MS
 
 WORKLOAD = """In `tools/bench.py web-sessions`, [users](../design/verification.md#web-applications) of Django {Django}
-log in, fill a cart and log out, at {rate} pages per second. Each fault hits one of three servers for {seconds:g} s: on
-Redis, always the primary. Counts are sums over {rounds}. Redis's rows name the client and Sentinel's
-`down-after-milliseconds`."""
+log in, fill a cart and log out, at {rate} pages per second. Each page also uses the cache. Each fault hits one of three
+servers for {seconds:g} s: on Redis, always the primary. Counts are sums over {rounds}. Redis's rows name the client and
+Sentinel's failure timeout, `down-after-milliseconds`."""
+PHASES = """Each store is measured for {result.healthy_seconds:g} s while healthy, and then during the faults and
+recoveries. A warm-up of {result.warm_up_seconds:g} s comes first, and adds only to the counts. zdynamo begins to reap
+deleted sessions after a minute. All workers start before the load, and no gateway runs. Busy cores include the web
+server and the users."""
+WITHOUT_PHASES = """**These figures are from the benchmark of release 0.10, which treats the stores unequally.** It has
+no warm-up, restarts zdynamo's unused gateways, and starts a web worker during each fault, for which only Redis leaves
+enough CPU time. In zdynamo's favour, it ends before deleted sessions are reaped."""
+SLOW_ROUNDS = "In {slow} of {rounds} rounds, zdynamo's p99.9 exceeded the {limit:g} ms that the fault tests allow."
 RACES = """Half of the logouts race a save. **Django, not Redis, undoes the raced logouts:** its `cache`
 session engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
 DEFAULT_TIMEOUT = """With Sentinel's default of 30 s, one longer kill at {rate} pages per second delayed pages by up to
@@ -35,7 +43,8 @@ def render(result: Comparison) -> Iterator[str]:
     header, *rows = result.tabulate_counts()
     yield format_table(header, rows)
     yield RACES
-    header, *rows = result.tabulate_latencies()
+    yield from _describe_medians(result)
+    header, *rows = result.tabulate_slowest()
     yield format_table(header, rows)
     if result.default_timeout:
         total = result.default_timeout.total
@@ -50,9 +59,20 @@ def render(result: Comparison) -> Iterator[str]:
     yield REDIS_RESTART
 
 
+def _describe_medians(result: Comparison) -> Iterator[str]:
+    if not result.warm_up_seconds:
+        yield WITHOUT_PHASES
+        medians = [[setup, format_figure([run.total.p50_ms for run in runs])] for setup, runs in result.runs.items()]
+        yield format_table(["Sessions on", "Median page, ms"], medians)
+        return
+    yield PHASES.format(result=result)
+    header, *rows = result.tabulate_phases()
+    yield format_table(header, rows)
+
+
 def _describe_shortfalls(result: Comparison) -> Iterator[str]:
     for setup, runs in result.runs.items():
         if missing := result.rounds - len(runs):
             yield f'"{setup}" lacks {missing} of the rounds, because a server failed to start or recover.'
-    if slow := sum(run.total.p999_ms >= DEFAULTS.p999_ms for run in result.runs[OURS]):
-        yield f"zdynamo missed its p99.9 target of {DEFAULTS.p999_ms:g} ms in {slow} of {result.rounds} rounds."
+    if slow := sum(run.phases.get("faults", run.total).p999_ms >= DEFAULTS.p999_ms for run in result.runs[OURS]):
+        yield SLOW_ROUNDS.format(slow=slow, rounds=result.rounds, limit=DEFAULTS.p999_ms)

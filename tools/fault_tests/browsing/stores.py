@@ -53,7 +53,7 @@ class Store(Protocol):
 
 
 class Nodes:
-    """Implements `Store`. Each server is a node with its Redis gateway."""
+    """Implements `Store`. Each server is a node with its Redis gateway, if it has one."""
 
     def __init__(self, cluster: KillableCluster, flags: Sequence[str], token: str) -> None:
         self._cluster = cluster
@@ -87,7 +87,8 @@ class Nodes:
         """Do nothing, because a node rejoins automatically."""
 
     def is_healthy(self) -> bool:
-        if not all(self._query(name, "PING") and self._query(name, "EXISTS key") == 0 for name in NAMES):
+        gateways = [child.name for child in self._cluster.children if child.redis_port]
+        if not all(self._query(name, "PING") and self._query(name, "EXISTS key") == 0 for name in gateways):
             return False
         return all(states_at(child) == dict.fromkeys(NAMES, "alive") for child in self._cluster.children)
 
@@ -108,13 +109,16 @@ class Nodes:
 
 
 @contextmanager
-def running_nodes(hosts: Hosts, folder: Path, recipes: Sequence[Recipe], *, has_key: bool) -> Iterator[Nodes]:
+def running_nodes(
+    hosts: Hosts, folder: Path, recipes: Sequence[Recipe], *, has_key: bool, has_gateways: bool = True
+) -> Iterator[Nodes]:
     """Start a cluster on disk with the default settings, and create the recipes' buckets. Raises: ClusterFailed."""
     commands = dict.fromkeys(command for recipe in recipes for command in recipe.commands)
     buckets = (*REDIS_BUCKETS, *(bucket for _, _, bucket, *_ in commands))
     key_file = folder / "cluster.key"
     own_token, site_token = _create_tokens(key_file, buckets) if has_key else ("", "")
-    gateways = {port: (hosts.ip(name), port) for name, port in DOCUMENTED_PORTS.items()}
+    ports = DOCUMENTED_PORTS if has_gateways else {}
+    gateways = {port: (hosts.ip(name), port) for name, port in ports.items()}
     hosts.forward(gateways)
     flags = ("--insecure", *(f"--redis-gateway={ip}:{port}" for ip, port in gateways.values()))
     with (
@@ -124,7 +128,7 @@ def running_nodes(hosts: Hosts, folder: Path, recipes: Sequence[Recipe], *, has_
         for child in cluster.children:
             child.host = hosts.ip(child.name)
             child.address = f"{child.host}:{child.port}"
-            child.redis_port = DOCUMENTED_PORTS[child.name]
+            child.redis_port = ports.get(child.name, 0)
             child.program = [*hosts.command(child.name), *child.program]
             child.flags = [f"--host={child.host}"]
             if has_key:
