@@ -1,4 +1,4 @@
-"""Every cell of the README's two tables of figures follows from the saved results of the benchmarks."""
+"""The README's measured figures follow from the saved results of the benchmarks."""
 
 from pathlib import Path
 from statistics import median
@@ -14,17 +14,17 @@ pytestmark = pytest.mark.slow  # The tools need packages that `make test` does n
 
 README = Path(__file__).parents[2] / "README.md"
 WEB_SETUPS = {
-    "zdynamo": web_sessions.OURS,
-    "Redis with `WAIT` (1 s)": web_sessions.WAITING,
-    "Redis with `WAIT` (200 ms)": web_sessions.SHORT_TIMEOUT,
+    "zdynamo 0.10": web_sessions.OURS,
+    "Redis, 1 s failure timeout": web_sessions.WAITING,
+    "Redis, 200 ms failure timeout": web_sessions.SHORT_TIMEOUT,
 }
 WORKLOADS = {
-    "Puts/s, sequential": "put-async:1",
-    "Gets/s, sequential": "get-async:1",
-    "Puts/s, 16 connections": "put-connections:16",
-    "Gets/s, 16 connections": "get-connections:16",
-    "Puts/s, 64 pipelined": "put:64",
-    "Gets/s, 64 pipelined": "get:64",
+    "Puts, sequential": "put-async:1",
+    "Gets, sequential": "get-async:1",
+    "Puts, 16 connections": "put-connections:16",
+    "Gets, 16 connections": "get-connections:16",
+    "Puts, 64 pipelined": "put:64",
+    "Gets, 64 pipelined": "get:64",
 }
 
 
@@ -43,14 +43,16 @@ def table_under(heading):
 
 def web_table():
     runs = saved_result("web").runs
-    yield ["Store (Sentinel's timeout)", "Failed pages", "Wrong logouts and lost saves", "Median, ms", "Slowest, ms"]
+    yield ["Store", "Median page, ms", "Slowest page, ms"]
     for title, setup in WEB_SETUPS.items():
         totals = [run.total for run in runs[setup]]
-        failed = sum(total.failed_pages for total in totals)
-        harmed = sum(total.unwanted_logouts + total.undone_logouts + total.lost_saves for total in totals)
         median_ms = median(total.p50_ms for total in totals)
         slowest_ms = max(total.max_ms for total in totals)
-        yield [title, f"{failed:,}", f"{harmed:,}", format_figure(median_ms), format_figure(slowest_ms)]
+        yield [title, format_figure(median_ms), format_figure(slowest_ms)]
+
+
+def prose():
+    return " ".join(README.read_text().split())
 
 
 def pauses_ms():
@@ -61,7 +63,7 @@ def pauses_ms():
 def performance_table():
     comparison = saved_result("peers")
     etcd = f"etcd {comparison.versions[peers.ETCD]}, linearizable"
-    yield ["Measurement", "zdynamo", "zdynamo, linearizable", etcd, "Redis with `WAIT`"]
+    yield ["Requests/s", "zdynamo", "zdynamo, linearizable", etcd, "Redis"]
     for title, label in WORKLOADS.items():
         linearizable = label.replace(":", "+linearizable:")
         rows = [
@@ -71,15 +73,33 @@ def performance_table():
             comparison.find(label, peers.REDIS_FSYNC),
         ]
         yield [title, *(format_figure(median(row.rates)) for row in rows)]
-    paused = pauses_ms()
-    leader = f"{paused['etcd-leader']} or {paused['etcd-tuned']}"
-    yield ["p99.9 during a freeze, ms", paused["ordinary"], paused["linearizable"], leader, "unmeasured"]
 
 
 def test_the_web_figures_equal_the_saved_results():
     assert table_under("Keep users logged in") == list(web_table())
 
 
-def test_the_rates_and_pauses_equal_the_saved_results():
+def test_the_saved_results_have_no_failed_page_and_no_lost_login_or_save():
+    runs = saved_result("web").runs
+    totals = [run.total for setup in WEB_SETUPS.values() for run in runs[setup]]
+
+    assert "No page failed, and no login or save was lost" in prose()
+    assert (
+        sum(each.failed_pages + each.unwanted_logouts + each.undone_logouts + each.lost_saves for each in totals) == 0
+    )
+
+
+def test_the_rates_equal_the_saved_results():
     assert table_under("Performance") == list(performance_table())
-    assert f"A frozen follower cost {pauses_ms()['etcd-follower']} ms." in README.read_text()
+
+
+def test_the_pauses_equal_the_saved_results():
+    result = saved_result("availability")
+    phrases = [
+        "of {requests:,.0f} requests was {ordinary} ms on zdynamo, or {linearizable} ms if linearizable",
+        "{etcd-follower} ms for a frozen follower and {etcd-leader} ms for the leader",
+        "election timeout reduced that to {etcd-tuned} ms",
+    ]
+
+    for phrase in phrases:
+        assert phrase.format(requests=result.rate * result.seconds, **pauses_ms()) in prose()
