@@ -138,19 +138,10 @@ def class_blocks(kind: Any, rendered: set[object]) -> Iterator[str]:
         yield f"These methods take the arguments of their namesakes, and return a future: {', '.join(futures)}."
     methods = {name: each for name, each in methods.items() if not name.startswith("submit_")}
     if len(methods) >= INDEX_MIN:
-        yield index(kind, methods)
+        links = [f"[`{name}`](#{kind.__name__.lower()}{name})" for name in methods]
+        yield f"**Methods:** {', '.join(links)}."
     for name, method in methods.items():
         yield from (f"#### {kind.__name__}.{name}", signature(name, method), docstring(method))
-
-
-def index(kind: Any, methods: dict[str, Any]) -> str:
-    """Return links to the methods of a class, with their summaries unless most methods have no further text."""
-    links = {name: f"[`{name}`](#{kind.__name__.lower()}{name})" for name in methods}
-    brief = [each for each in methods.values() if summary(each) == docstring(each)]
-    if 2 * len(brief) > len(methods):
-        return f"**Methods:** {', '.join(links.values())}."
-    rows = [f"| {links[name]} | {summary(each)} |" for name, each in methods.items()]
-    return "\n".join(["| Method | Summary |", "|---|---|", *rows])
 
 
 def members_of(kind: Any) -> dict[str, Any]:
@@ -241,10 +232,6 @@ def list_items(body: str) -> dict[str, str]:
     preface, *parts = ITEM.split(textwrap.dedent(body))
     assert not preface.strip(), f"each item needs the form `name: text`: {preface}"
     return {name: f"- `{name}`: {one_line(text)}" for name, text in zip(parts[::2], parts[1::2], strict=True)}
-
-
-def summary(function: Any) -> str:
-    return docstring(function).partition("\n")[0]
 
 
 def one_line(text: str) -> str:
