@@ -182,6 +182,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
 
     def _issue(self, op: str, count: int, now: float) -> None:
         token, bucket = self._credential.token, self._bucket
+        now_ms = int(1000 * now)
         for _ in range(count):
             self._sequence += 1
             request = self._run + self._sequence.to_bytes(8, "big")
@@ -203,7 +204,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
             link.outstanding[request] = 0
             pending = self._pending[request] = session.in_flight[request] = PendingRequest(message, now, session, link)
             in_flight = session.in_flight.values()
-            if type(message) is Get and (read := begin_direct_read(routes, message, owners, link, in_flight)):
+            if type(message) is Get and (read := begin_direct_read(routes, message, owners, link, in_flight, now_ms)):
                 pending.direct = read
                 self._outbox[link].append(read.get)
                 self._outbox[read.witness].append(read.get_digest)
