@@ -244,7 +244,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         pending = self._pending.get(response.request)
         get = pending or self._pending.get(paired_id(response.request))
         if get and get.direct:
-            if result := get.direct.on_response(response):
+            if result := get.direct.on_response(response, now_ms=int(1000 * now)):
                 self._on_result(get, result, now)
         elif pending:
             self._on_result(pending, response, now)
@@ -271,7 +271,7 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         """Stop waiting for the second replica of direct reads, and abandon requests that are past their deadline."""
         for pending in list(self._pending.values()):
             if pending.direct and pending.direct.primary_vote:
-                self._on_result(pending, pending.direct.decide(), now)
+                self._on_result(pending, pending.direct.decide(now_ms=int(1000 * now)), now)
             elif now - pending.started >= DEADLINE_MS / 1000 + LATE_SECONDS:
                 self._on_result(pending, None, now)
 

@@ -149,7 +149,7 @@ class Attempts:
     def on_response(self, call: Call[Any], link: Link, answer: ClientAnswer, now_ms: int) -> list[Effect]:
         """Handle a node's response to an attempt, unless it is a topology."""
         if call.direct and link is call.direct.primary:
-            return self.advance_direct(call, call.direct, call.direct.on_response(answer), now_ms)
+            return self.advance_direct(call, call.direct, call.direct.on_response(answer, now_ms), now_ms)
         kind = type(answer)
         if kind in WITH_CONTEXT and answer.context[:1] == FORMAT:  # type: ignore[union-attr]
             self._on_versioned_response(call)
@@ -243,7 +243,7 @@ class Attempts:
             case "voting":
                 assert call.direct is not None
                 self._health.ping(call.direct.witness, now_ms)  # If it stays silent, later gets avoid it.
-                return self.advance_direct(call, call.direct, call.direct.decide(), now_ms)
+                return self.advance_direct(call, call.direct, call.direct.decide(now_ms), now_ms)
             case "delayed":
                 is_missed = isinstance(call.last, QuorumNotMet | OutcomeUnknown) and call.tried
                 if (is_missed and not call.policy.is_linearizable) or _needs_untried_node(call, now_ms):

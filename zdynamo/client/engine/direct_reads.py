@@ -54,35 +54,32 @@ class DirectRead(Struct):
     get: Get
     witness: Link
     get_digest: GetDigest
-    sent_at_ms: int
     primary_vote: Vote | None = None
     witness_response: ClientAnswer | None = None
 
-    def on_response(self, response: ClientAnswer) -> ClientAnswer | Get | None:
+    def on_response(self, response: ClientAnswer, now_ms: int) -> ClientAnswer | Get | None:
         """Record a replica's response. Return the result, a `Get` for `primary` to coordinate, or None to wait."""
         if response.request != self.get.request:
             self.witness_response = response
             if type(response) is Overloaded:
-                self.suspension.begin(self.sent_at_ms)
+                self.suspension.begin(now_ms)
         elif type(response) is Vote:
             self.primary_vote = response
         else:  # The primary has coordinated or rejected the get.
-            self.suspension.on_miss(self.sent_at_ms)
+            self.suspension.on_miss(now_ms)
             return response
-        return self.decide() if self.primary_vote and self.witness_response else None
+        return self.decide(now_ms) if self.primary_vote and self.witness_response else None
 
-    def decide(self) -> Found | Absent | Get:
+    def decide(self, now_ms: int) -> Found | Absent | Get:
         """Return the result if two replicas reported the same version, or else a `Get` for `primary` to coordinate."""
         first, second = self.primary_vote, self.witness_response
         if first is None or second is None:
-            self.suspension.begin(self.sent_at_ms)
+            self.suspension.begin(now_ms)
         elif type(second) is Vote and first.node != second.node and first.version == second.version and first.result:
             self.suspension.on_hit()
             return first.result
         discarded = first.result.siblings if first and type(first.result) is Found else ()
-        self.suspension.on_miss(
-            self.sent_at_ms, weight=1 + sum(len(each.value) for each in discarded) // BYTES_PER_MISS
-        )
+        self.suspension.on_miss(now_ms, weight=1 + sum(len(each.value) for each in discarded) // BYTES_PER_MISS)
         return replace(self.get, layout=0, follows_vote=first is not None)
 
 
@@ -130,7 +127,7 @@ def begin_direct_read(
         return None
     layout = topology.layout.number
     get_digest = GetDigest(paired_id(get.request), get.cluster, get.bucket, get.key, layout, get.token)
-    return DirectRead(suspension, primary, replace(get, layout=layout), witness, get_digest, now_ms)
+    return DirectRead(suspension, primary, replace(get, layout=layout), witness, get_digest)
 
 
 def _choose_witness(owners: tuple[Link, ...], primary: Link, request: bytes, *, by_distance: bool) -> Link | None:
