@@ -49,10 +49,10 @@ class Cluster:
         for name, disk in self.simulation.disks.items():
             disk.slow_ms = (delay_ms, delay_ms) if name in names else (0, 0)
 
-    def load_all_owners(self, via=""):
-        """Send a batch of 80 writes to each owner, or all of them through one node."""
+    def load_all_owners(self, via="", count=80):
+        """Send a batch of writes to each owner, or all of them through one node."""
         for name in self.simulation.nodes:
-            writes = [self._write(key) for key in KEYS if self._owners(key)[0] == name][2:82]
+            writes = [self._write(key) for key in KEYS if self._owners(key)[0] == name][2:][:count]
             self.simulation.request_all(via or name, writes, lambda _: None)
         self.simulation.run(30)
 
@@ -98,6 +98,13 @@ def test_a_delay_that_the_work_explains_causes_no_claim(work):
     work(cluster)
 
     assert claims_after_a_long_turn(cluster) == 0
+
+
+def test_a_small_batch_explains_no_long_delay():
+    cluster = Cluster()
+    cluster.load_all_owners(count=17)
+
+    assert claims_after_a_long_turn(cluster) > 0
 
 
 def test_work_that_has_ended_explains_no_delay():

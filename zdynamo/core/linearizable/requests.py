@@ -67,11 +67,11 @@ class LinearizableRequests(Service):
         if reason := self._error(message, key):
             self._counters["requests.refused"] += 1
             return answer(origin, Refused(message.request, reason))
-        self._takeover.on_request(message)
+        owners = self._placement.readers[partition]
+        self._takeover.on_request(message, first_owner=owners[0])
         command = Command(origin, message.request, key, partition, due_ms)
         if not self._proposer.can_propose(partition):
             return self._forward_to_voters(command, message, hops)
-        owners = self._placement.readers[partition]
         if _may_relay(origin, hops, owners):
             command.relay = partial(self._relay, message, hops)
         if owners[0] == self._placement.me or hops >= HOPS_MAX:

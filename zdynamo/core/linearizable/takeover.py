@@ -6,8 +6,8 @@ requests, plus the time to store the key's value. Four limits keep failover fast
 
 - Only a client's own queue counts, or one batch job would keep all clients at a slow owner. The request ID names the
   client, also in a forwarded request.
-- An owner that works through a queue keeps sending messages, so it may be silent for only `SILENT_SHARE` of the wait. A
-  client hedges only after its own peak latency, by which time a frozen owner has usually been silent for that long.
+- An owner that works through a queue keeps sending messages, so a queue does not explain a longer silence. A client
+  hedges only after its own peak latency, by which time a frozen owner has usually been silent for that long.
 - Queues and values explain at most `DEADLINE_SHARE` of a request's time.
 - They explain nothing for an owner that is known to be faulty. Otherwise the load of a takeover would undo it.
 """
@@ -16,16 +16,15 @@ from collections import Counter
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.records.record import CLIENT_BYTES
+from zdynamo.hedging import NEAR_MS
 from zdynamo.protocol.client import RETRY_MS_MIN, DataRequest, Get
 from zdynamo.protocol.cluster import NodeId
 
 QUEUE_MS_MAX = 125  # Beyond this, a busy owner is treated as a slow one.
 DEADLINE_SHARE = 0.25
-SILENT_SHARE = 2 / 3
-WRITE_MS = 3  # Assumed delay for each write that reaches this node in a batch. The other owners receive as many.
-GET_MS = 1  # Likewise for each get.
+PROPOSAL_MS = 1  # Assumed delay for each request of a batch. A higher value delays the failover from a slow owner.
 PROPOSED_BYTES_PER_MS = 32 * 2**10  # Assumed speed at which a proposer encodes and fsyncs a value.
-QUEUE_DECAY = 20  # The peak wait in the queue falls by 1 ms in this many milliseconds.
+QUEUE_DECAY = 50  # The peak wait in the queue falls by 1 ms in this many milliseconds.
 FAULT_KEPT_MS = 1_000  # Long enough for three pings to show that a slow owner is an outlier.
 
 
@@ -34,12 +33,12 @@ class TakeoverRule(Service):
 
     def __init__(self, context: NodeContext) -> None:
         super().__init__(context)
-        self._batches_ms = Counter[bytes]()  # By client, the work that arrived at `_arrived_at_ms`.
+        self._batches_ms = Counter[tuple[bytes, NodeId]]()  # The work of `_arrived_at_ms`, by client and first owner.
         self._arrived_at_ms = 0
         self._busy_until_ms: dict[bytes, int] = {}  # By client, when the peak wait in its queue has decayed to zero.
         self._faulty_until_ms: dict[NodeId, int] = {}
 
-    def on_request(self, message: DataRequest) -> None:
+    def on_request(self, message: DataRequest, first_owner: NodeId) -> None:
         """Record the length of a client's queue. Latencies would not do, because a slow owner raises those too."""
         if type(message) is Get and message.layout:  # A direct read needs no proposal.
             return
@@ -49,20 +48,20 @@ class TakeoverRule(Service):
             self._batches_ms.clear()
             self._busy_until_ms = {client: at_ms for client, at_ms in self._busy_until_ms.items() if at_ms > now_ms}
         client = message.request[:CLIENT_BYTES]
-        self._batches_ms[client] += GET_MS if type(message) is Get else WRITE_MS
-        queue_ms = min(self._batches_ms[client], QUEUE_MS_MAX)
+        self._batches_ms[client, first_owner] += PROPOSAL_MS
+        queue_ms = min(self._batches_ms[client, first_owner], QUEUE_MS_MAX)
         self._busy_until_ms[client] = max(self._busy_until_ms.get(client, 0), now_ms + QUEUE_DECAY * queue_ms)
 
     def excuse(self, peer: NodeId, lag_ms: int, message: DataRequest, value_bytes: int) -> bool:
         """Return True if a request should stay with a peer that lags by `lag_ms`. Remember a lag that is a fault."""
         if lag_ms <= self._store.syncs.pong_delay_ms:
             return True
-        delay_ms = self._round_trips.delay_ms(peer)  # Unlike the lag, it includes the queueing that all peers share.
         work_ms = self._queue_ms(peer, client=message.request[:CLIENT_BYTES]) + value_bytes // PROPOSED_BYTES_PER_MS
-        if delay_ms > work_ms or self._round_trips.is_outlier(peer):
+        if lag_ms + NEAR_MS > work_ms or self._round_trips.is_outlier(peer):  # A lag omits the first `NEAR_MS`.
             self._placement.drop_former_members(self._faulty_until_ms)
             self._faulty_until_ms[peer] = self._step.now_ms + FAULT_KEPT_MS
         is_faulty = self._step.now_ms < self._faulty_until_ms.get(peer, 0)
+        delay_ms = self._round_trips.delay_ms(peer)  # Unlike the lag, it includes the queueing that all peers share.
         return not is_faulty and delay_ms <= DEADLINE_SHARE * message.deadline_ms
 
     def _queue_ms(self, peer: NodeId, client: bytes) -> int:
@@ -70,4 +69,4 @@ class TakeoverRule(Service):
         peak_ms = max(0, self._busy_until_ms.get(client, 0) - self._step.now_ms) // QUEUE_DECAY
         queue_ms = peak_ms + min(peak_ms, RETRY_MS_MIN)  # A client adds this margin to its own peak.
         silence_ms = self._step.now_ms - self._peer_timeouts.heard_at_ms.get(peer, 0)
-        return queue_ms if silence_ms <= SILENT_SHARE * queue_ms else 0
+        return queue_ms if silence_ms <= queue_ms else 0
