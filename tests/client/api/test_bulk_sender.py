@@ -8,6 +8,7 @@ from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_pu
 from zdynamo.client.engine.flow.limits import value_bytes_of
 from zdynamo.client.engine.outcomes import NOT_STARTED, DeadlinePassed
 from zdynamo.protocol.client import Done, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
+from zdynamo.testkit import simulate
 
 DEADLINE_MS = 5_000
 DONE = Done(UNSENT, b"", changed=True)
@@ -52,9 +53,16 @@ def final_outcome(request, first, second):
     return run(BulkSender(lambda: 0, DEADLINE_MS).send([GET, request]), lambda _: next(responses))[1]
 
 
-@pytest.mark.parametrize("each", [GET, SMALL_PUT, DELETE])
-def test_requests_that_need_many_deadlines_all_succeed(each):
-    assert SlowCluster(lambda _: 100).send([each] * 1_000) == [DONE] * 1_000
+@pytest.mark.parametrize(("each", "cost_ms"), [(GET, 100), (SMALL_PUT, 35), (DELETE, 35)])
+def test_requests_that_need_many_deadlines_all_succeed(each, cost_ms):
+    assert SlowCluster(lambda _: cost_ms).send([each] * 1_000) == [DONE] * 1_000
+
+
+def test_only_the_first_batch_has_failures_on_a_cluster_that_is_too_slow_for_it():
+    outcomes = SlowCluster(lambda _: 100).send([DELETE] * 1_000)
+
+    assert TIMEOUT in outcomes
+    assert outcomes[512:] == [DONE] * 488
 
 
 def test_large_writes_that_follow_small_ones_are_each_sent_once():
@@ -72,11 +80,39 @@ def test_batches_grow_on_a_fast_cluster_and_shrink_when_it_slows_down():
     assert len({at_ms for at_ms, _ in cluster.sent}) < 100
 
 
-def test_an_outage_fails_all_requests_within_two_deadlines():
+@pytest.mark.parametrize(("each", "deadlines"), [(GET, 1), (SMALL_PUT, 2), (LARGE_PUT, 5)])
+def test_a_frozen_cluster_fails_all_requests_within_a_few_deadlines(each, deadlines):
     cluster = SlowCluster(lambda _: 10**9)
 
-    assert cluster.send([LARGE_PUT] * 50) == [TIMEOUT] * 50
-    assert cluster.now_ms <= 2 * DEADLINE_MS
+    assert cluster.send([each] * 50) == [TIMEOUT] * 50
+    assert cluster.now_ms <= deadlines * DEADLINE_MS
+
+
+@pytest.mark.parametrize("late", [TIMEOUT, OutcomeUnknown(UNSENT, 2, 1)])
+def test_a_sudden_slowdown_fails_writes_of_only_one_page(late):
+    def send_page():
+        return run(sender.send(page), lambda batch: [DONE if each is DONE else late for each in cluster.serve(batch)])
+
+    page = [LARGE_PUT] * 16
+    cluster = SlowCluster(lambda _: 1)
+    sender = BulkSender(lambda: cluster.now_ms, DEADLINE_MS)
+    send_page()
+
+    cluster.cost_ms = lambda _: 2_000
+
+    assert [late in send_page() for _ in range(3)] == [True, False, False]
+
+
+def test_a_page_does_not_wait_for_frozen_owners_in_each_batch():
+    def serve(batch):
+        waits_ms.append(batch.deadline_ms)
+        return [OutcomeUnknown(UNSENT, 2, 1), *[DONE] * (len(batch.requests) - 1)]
+
+    waits_ms = []
+
+    run(BulkSender(lambda: sum(waits_ms), DEADLINE_MS).send([LARGE_PUT] * 16), serve)
+
+    assert sum(waits_ms) <= 5 * DEADLINE_MS
 
 
 def test_a_write_that_waits_keeps_its_expiry_time():
@@ -102,11 +138,45 @@ def test_a_delete_with_a_cutoff_is_repeated_and_counted():
     assert final_outcome(replace(DELETE, cutoff_ms=1), TIMEOUT, replace(DONE, changed=False)) == DONE
 
 
-def test_reads_that_all_time_out_are_repeated_once_after_earlier_progress():
-    late = replace(TIMEOUT, is_read=True)
-    responses = iter([DONE, late, DONE, late, late, late])
-    sender = BulkSender(lambda: 0, DEADLINE_MS)
+def test_reads_get_more_time_only_after_earlier_progress():
+    costs_ms = iter([1, 3 * DEADLINE_MS, 10**9, 3 * DEADLINE_MS])
+    cluster = SlowCluster(lambda _: next(costs_ms))
+    sender = BulkSender(lambda: cluster.now_ms, DEADLINE_MS)
 
-    pages = [run(sender.send([GET]), lambda _: [next(responses)]) for _ in range(4)]
+    pages = [run(sender.send([GET]), cluster.serve) for _ in range(4)]
 
-    assert pages == [[DONE], [DONE], [late], [late]]
+    assert pages == [[DONE], [DONE], [TIMEOUT], [TIMEOUT]]
+
+
+@pytest.mark.parametrize("latency_ms", [1, DEADLINE_MS // 6, DEADLINE_MS // 2])
+@pytest.mark.parametrize("page", [[DELETE] * 1_000, [replace(SMALL_PUT, value=bytes(20_000))] * 200])
+def test_latency_splits_only_the_first_page_and_only_once(latency_ms, page):
+    def serve(batch):
+        batches.append(batch)
+        return [DONE] * len(batch.requests)
+
+    batches = []
+    sender = BulkSender(lambda: latency_ms * len(batches), DEADLINE_MS)
+
+    for _ in range(3):
+        run(sender.send(page), serve)
+
+    assert len(batches) <= 4
+
+
+@pytest.mark.slow
+def test_keys_without_a_quorum_fail_within_two_deadlines_and_the_others_are_written():
+    sim = simulate(nodes=4, partitions=4, buckets={"b": {"consistency": "linearizable"}})
+    sim.kill("c")
+    sim.kill("d")
+    sim.wait_until_down("d")
+    db = sim.client()
+    puts = [replace(LARGE_PUT, key=b"%d" % number) for number in range(8)]
+    available = [{"a", "b"} <= set(sim.owners(put.key, bucket="b")) for put in puts]
+    began_ms = sim.time_ms
+
+    outcomes = db._run(BulkSender(db._now_ms, 1_000).send(puts))
+
+    assert [isinstance(each, Done) for each in outcomes] == available
+    assert any(available) and not all(available)
+    assert sim.time_ms - began_ms < 2_000

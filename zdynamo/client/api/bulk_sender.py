@@ -1,8 +1,14 @@
 """Sends the requests of a bulk command, which continues for as long as it makes progress.
 
-The requests of a batch share one deadline, which large values, a slow link or busy nodes can exceed. Requests that ran
-out of time are therefore repeated. A write with an unknown outcome is not, because its first copy could still overwrite
-a later write. Instead, writes are sent in batches that are small enough to finish in time.
+The requests of a batch share one deadline, which large values, a slow link or busy nodes can exceed. A write with an
+unknown outcome cannot be repeated, because its first copy could still overwrite a later write. The rules are:
+
+1. A full batch of writes is sized to take the command's timeout. It shrinks if writes time out or take twice as long.
+2. The deadline is one timeout for a few writes, and several for a full batch, which may prove too large. Reads have an
+   unknown size, and count as a full batch while the command makes progress.
+3. If a batch makes progress, its failed requests are repeated where that is safe.
+4. Consecutive batches of a page wait for a missing quorum only once, for one timeout.
+5. If an outage still uses most of a deadline, as frozen nodes do, the rest of the page shares one timeout.
 """
 
 import math
@@ -26,80 +32,80 @@ from zdynamo.protocol.client import (
     WriteRequest,
 )
 
-WRITE_BYTES = 2**10  # A write counts as this many bytes in addition to its value.
-BATCH_BYTES_MIN = 32 * WRITE_BYTES
-REPEAT_DEADLINES = 4  # Repeated requests get more time, because they queue behind the responses to their first copies.
+WRITE_BYTES = 2**12  # A write counts as this many bytes in addition to its value.
+FIRST_BATCH_BYTES = 2**21
+EXTRA_TIMEOUTS = 3  # The further time for a full batch.
 
 Unknown = DeadlinePassed | OutcomeUnknown
 
 
 class BulkSender:
-    """Sends the requests of one command, and learns how many bytes of writes fit in its deadline."""
+    """Sends the requests of one command, and learns how many bytes of writes fit in its timeout."""
 
-    def __init__(self, now_ms: Callable[[], int], deadline_ms: int) -> None:
+    def __init__(self, now_ms: Callable[[], int], timeout_ms: int) -> None:
         self._now_ms = now_ms
-        self._deadline_ms = deadline_ms
-        self._batch_bytes = BATCH_BYTES_MIN
-        self._has_progressed = False  # In the latest pass.
+        self._timeout_ms = timeout_ms
+        self._extra_ms = EXTRA_TIMEOUTS * timeout_ms  # Zero once a node has refused such a deadline.
+        self._batch_bytes: float = FIRST_BATCH_BYTES
+        self._has_progressed = False  # In the latest batch.
 
     def send(self, requests: Sequence[ClientRequest], *, age_ms: int = 0) -> StepsTo[list[Outcome]]:
-        """Send requests in passes until one makes no progress, and return their outcomes in order.
-
-        The TTLs of the requests were computed `age_ms` ago.
-        """
+        """Send a page of requests, and return their outcomes in order. Their TTLs were computed `age_ms` ago."""
         created_at_ms = self._now_ms() - age_ms
+        waits_until_ms = self._now_ms() + self._timeout_ms
         outcomes: list[Outcome] = [NOT_STARTED] * len(requests)
-        pending = dict(enumerate(requests))
-        deadline_ms = self._deadline_ms
-        while pending:
-            latest = yield from self._send_once(deque(pending.values()), created_at_ms, deadline_ms)
-            for index, outcome in zip(pending, latest, strict=True):
+        unsent = deque(enumerate(requests))
+        has_stalled = False
+        while unsent:
+            started_at_ms = self._now_ms()
+            batch, size = _take(unsent, math.inf if has_stalled else self._batch_bytes, started_at_ms - created_at_ms)
+            deadline_ms = self._timeout_ms if has_stalled else self._deadline_ms(size)
+            latest = yield Batch([*batch.values()], read=list, deadline_ms=deadline_ms, fails_fast_at_ms=waits_until_ms)
+            elapsed_ms = max(1, self._now_ms() - started_at_ms)
+
+            self._has_progressed = not all(map(_is_transient, latest))
+            is_late = elapsed_ms > deadline_ms / 2
+            self._resize(size, elapsed_ms, has_timed_out=is_late and any(map(_is_transient, latest)))
+            if self._has_progressed and {QuorumNotMet, OutcomeUnknown}.isdisjoint(map(type, latest)):
+                waits_until_ms = self._now_ms() + self._timeout_ms
+            else:
+                has_stalled = is_late
+
+            for index, outcome in zip(batch, latest, strict=True):
                 # A repeated delete finds no value if its first copy was applied.
                 was_applied = isinstance(outcomes[index], Unknown) and isinstance(outcome, Done)
                 outcomes[index] = replace(outcome, changed=True) if was_applied else outcome
-            # Reads are not limited by size, so all of them can time out where large values follow small ones.
-            may_need_time = (
-                self._has_progressed and deadline_ms == self._deadline_ms and any(map(_is_late_read, latest))
-            )
-            self._has_progressed = not all(map(_is_transient, latest))
-            if not (self._has_progressed or may_need_time):
-                break
-            pending = {index: each for index, each in pending.items() if _should_repeat(each, outcomes[index])}
-            deadline_ms = REPEAT_DEADLINES * self._deadline_ms
+                if deadline_ms > self._timeout_ms and _refuses_deadline(outcome):
+                    self._extra_ms = 0
+                    unsent.append((index, requests[index]))
+                elif self._has_progressed and _should_repeat(requests[index], outcome):
+                    unsent.append((index, requests[index]))
         return outcomes
 
-    def _send_once(self, unsent: deque[ClientRequest], created_at_ms: int, deadline_ms: int) -> StepsTo[list[Outcome]]:
-        """Send each request once. After a batch without progress, the rest share a deadline, so an outage ends soon."""
-        outcomes: list[Outcome] = []
-        bytes_max: float = self._batch_bytes
-        while unsent:
-            started_ms = self._now_ms()
-            batch = [_shorten_ttl(each, started_ms - created_at_ms) for each in _take(unsent, bytes_max)]
-            latest = yield Batch(batch, read=list, deadline_ms=deadline_ms)
-            outcomes += latest
-            self._resize(sum(map(_written_bytes, batch)), elapsed_ms=self._now_ms() - started_ms)
-            bytes_max = math.inf if all(map(_is_transient, latest)) else self._batch_bytes
-        return outcomes
+    def _deadline_ms(self, written_bytes: int) -> int:
+        fullness = min(1, written_bytes / self._batch_bytes) if written_bytes else int(self._has_progressed)
+        return self._timeout_ms + int(fullness * self._extra_ms)
 
-    def _resize(self, sent_bytes: int, *, elapsed_ms: int) -> None:
-        """Aim for batches that take between an eighth and a quarter of the deadline, which leaves time for a pause."""
-        if elapsed_ms < self._deadline_ms / 8:
-            self._batch_bytes = max(self._batch_bytes, 2 * sent_bytes)
-        elif elapsed_ms > self._deadline_ms / 4:
-            self._batch_bytes = max(BATCH_BYTES_MIN, min(self._batch_bytes, sent_bytes) // 2)
+    def _resize(self, written_bytes: int, elapsed_ms: int, *, has_timed_out: bool) -> None:
+        fitting_bytes = written_bytes * self._timeout_ms / elapsed_ms
+        if written_bytes and (has_timed_out or elapsed_ms > 2 * self._timeout_ms):
+            self._batch_bytes = fitting_bytes / 2  # The cluster may still be slowing down.
+        elif self._has_progressed:
+            self._batch_bytes = max(self._batch_bytes, fitting_bytes)
 
 
-def _take(unsent: deque[ClientRequest], bytes_max: float) -> list[ClientRequest]:
-    """Remove and return the first request, and as many of the following ones as fit."""
-    batch = [unsent.popleft()]
-    size = _written_bytes(batch[0])
-    while unsent and (size := size + _written_bytes(unsent[0])) <= bytes_max:
-        batch.append(unsent.popleft())
-    return batch
-
-
-def _written_bytes(request: ClientRequest) -> int:
-    return WRITE_BYTES + value_bytes_of(request) if isinstance(request, WriteRequest) else 0
+def _take(
+    unsent: deque[tuple[int, ClientRequest]], full_bytes: float, age_ms: int
+) -> tuple[dict[int, ClientRequest], int]:
+    """Remove requests until they fill a batch. Return them by index with their current TTLs, and the bytes written."""
+    batch = {}
+    size = 0
+    while unsent and size < full_bytes:
+        index, request = unsent.popleft()
+        batch[index] = _shorten_ttl(request, age_ms)
+        if isinstance(request, WriteRequest):
+            size += WRITE_BYTES + value_bytes_of(request)
+    return batch, size
 
 
 def _shorten_ttl(request: ClientRequest, elapsed_ms: int) -> ClientRequest:
@@ -115,8 +121,9 @@ def _is_transient(outcome: Outcome) -> bool:
     return isinstance(outcome, (Unknown, NoNodeReached, NothingSent, Overloaded, QuorumNotMet))
 
 
-def _is_late_read(outcome: Outcome) -> bool:
-    return isinstance(outcome, DeadlinePassed) and outcome.is_read
+def _refuses_deadline(outcome: Outcome) -> bool:
+    """Return True if the deadline exceeds `limits.deadline_ms_max`, which nodes report in no other way."""
+    return isinstance(outcome, Refused) and outcome.reason.startswith("the deadline is ")
 
 
 def _should_repeat(request: ClientRequest, outcome: Outcome) -> bool:
