@@ -2,7 +2,9 @@
 
 import codecs
 import gzip
+import io
 import json
+import os
 from datetime import timedelta
 
 import pytest
@@ -213,3 +215,53 @@ def test_a_token_accepts_a_list_of_buckets_and_a_key_file_with_a_bom(run, tmp_pa
     token = run("token", "web", "--key", path, "--write=orders, carts").stdout
 
     assert grant_of(key, credentials_of("\ufeff" + token)[0].token).may_write("carts")
+
+
+class PausingPipe(io.FileIO):
+    """A non-blocking pipe that receives the rest of its data only after a reader has found it empty."""
+
+    def __init__(self, first, rest):
+        reading, self._writing = os.pipe()
+        super().__init__(reading)
+        os.set_blocking(reading, False)
+        os.write(self._writing, first)
+        self._rest = rest
+
+    read = io.RawIOBase.read  # Calls `readinto`.
+
+    def readinto(self, buffer):
+        assert not os.get_blocking(self.fileno()), "other processes share this mode"
+        count = super().readinto(buffer)
+        if count is None:
+            os.write(self._writing, self._rest)
+            os.close(self._writing)
+        return count
+
+
+@pytest.mark.parametrize("pause_at", [0, 3])
+@pytest.mark.parametrize(
+    ("arguments", "text", "value"),
+    [
+        (["put", "paused", "-", "--as-json"], b"123456", 123456),
+        (["load"], b'{"key": "paused", "value": 2}', 2),
+        (["delete", "-"], b"paused", None),
+    ],
+)
+def test_a_pause_in_non_blocking_input_is_not_its_end(run, db, arguments, text, value, pause_at):
+    db.put("paused", 1)
+
+    with io.TextIOWrapper(io.BufferedReader(PausingPipe(text[:pause_at], text[pause_at:]))) as stdin:
+        done = run(*arguments, stdin=stdin)
+
+    assert (done.returncode, db.get("paused").value) == (0, value)
+
+
+def test_bulk_commands_work_if_the_nodes_accept_no_longer_deadline_than_their_timeout():
+    config = secured.config(free_ports(1))
+    with secured.running(replace(config, limits=replace(config.limits, deadline_ms_max=10_000))) as address:
+        loaded = zdynamo("load", f"--node={address}", "--timeout-ms=10s", stdin=VALID)
+        deleted = zdynamo("delete", "-", f"--node={address}", "--timeout-ms=10s", stdin=b"refused")
+        refused = zdynamo("delete", "-", f"--node={address}", "--timeout-ms=30s", stdin=b"refused")
+
+    assert (loaded.stdout, deleted.stdout) == (b"1 key written\n", b"1 key deleted\n")
+    assert b"use 1 to 10000" in refused.stderr

@@ -58,8 +58,15 @@ def stream_utf8(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def read_chunks(stream: BinaryIO) -> Iterator[bytes]:
-    """Yield the bytes of a stream as they become available."""
-    return iter(partial(getattr(stream, "read1", stream.read), CHUNK_BYTES), b"")
+    """Yield the bytes of an unread stream as they become available, even if another process has made it non-blocking.
+
+    The buffer is bypassed. It reports a pause as the end, and a thread that waits in it prevents a clean exit.
+    """
+    for chunk in iter(partial(getattr(stream, "raw", stream).read, CHUNK_BYTES), b""):
+        if chunk is None:
+            select.select([stream], [], [])
+        else:
+            yield chunk
 
 
 def join_chunks(chunks: Iterable[bytes], bytes_max: int) -> bytes:

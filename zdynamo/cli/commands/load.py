@@ -110,9 +110,7 @@ def load(
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            # After an interrupt, a thread may still wait for input. It must not hold the lock of the stream's buffer.
-            unbuffered = getattr(stream, "raw", stream)
-            lines = marks.observe(read_lines(unbuffered, line_bytes_max))
+            lines = marks.observe(read_lines(stream, line_bytes_max))
             await load_lines(client, lines, bucket, report, throttle=not full_speed)
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
