@@ -84,6 +84,28 @@ def test_existing_data_is_closed_to_other_users_but_not_to_the_group(tmp_path, n
     assert [path.stat().st_mode & 0o7777 for path in paths] == [0o2775, 0o2775, 0o2770]
 
 
+def test_data_that_is_already_closed_is_not_changed(tmp_path, monkeypatch):
+    (tmp_path / "store").mkdir(0o750)
+    monkeypatch.setattr("os.chmod", lambda *_, **__: pytest.fail("a chmod can clear set-group-ID"))
+
+    assert prepare(tmp_path) == []
+
+
+@pytest.mark.parametrize(("is_member", "mode", "events"), [(True, 0o2750, []), (False, 0o2755, ["data.readable"])])
+def test_only_a_member_of_its_group_closes_a_set_group_id_store(tmp_path, monkeypatch, is_member, mode, events):
+    store = tmp_path / "store"
+    store.mkdir()
+    store.chmod(0o2755)
+    tmp_path.chmod(0o2755)
+    group = store.stat().st_gid
+    monkeypatch.setattr("os.geteuid", lambda: 1)
+    monkeypatch.setattr("os.getegid", lambda: group + 1)
+    monkeypatch.setattr("os.getgroups", lambda: [group] if is_member else [])
+
+    assert prepare(tmp_path) == events
+    assert store.stat().st_mode & 0o7777 == mode
+
+
 @pytest.mark.parametrize(("mode", "events"), [(0o755, ["data.readable"]), (0o750, [])])
 def test_a_node_that_cannot_protect_its_data_warns_and_starts(tmp_path, monkeypatch, mode, events):
     def refuse(*_, **__):

@@ -6,6 +6,8 @@ import stat
 from contextlib import suppress
 from pathlib import Path
 
+from zdynamo.system.platforms import IS_WINDOWS
+
 
 def deny_others_new_files() -> None:
     """Extend the umask, so that only the owner and the group can access the files that this process creates."""
@@ -14,9 +16,15 @@ def deny_others_new_files() -> None:
 
 
 def deny_others(path: Path) -> None:
-    """Remove the access of all users but the owner and the group, if this user and the file system can."""
+    """Remove the access of all users but the owner and the group, if that is possible without any other change.
+
+    A chmod by a user outside the group clears set-group-ID, after which the group could not read new files.
+    """
     with suppress(OSError):
-        path.chmod(stat.S_IMODE(path.stat().st_mode) & ~stat.S_IRWXO)
+        status = path.stat()
+        may_set_group = IS_WINDOWS or os.geteuid() == 0 or status.st_gid in (os.getegid(), *os.getgroups())
+        if is_open_to_others(path) and (may_set_group or not status.st_mode & stat.S_ISGID):
+            path.chmod(stat.S_IMODE(status.st_mode) & ~stat.S_IRWXO)
 
 
 def is_open_to_others(path: Path) -> bool:
