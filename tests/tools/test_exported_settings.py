@@ -1,4 +1,4 @@
-"""Programs that start their own clusters ignore the user's settings, and never contact the cluster that those name."""
+"""Programs that start their own clusters never contact the cluster that the user's settings name."""
 
 import os
 import select
@@ -30,12 +30,23 @@ def test_exported_settings_are_ignored(command):
     with socket.create_server(("127.0.0.1", 0)) as users_node:
         address = f"127.0.0.1:{users_node.getsockname()[1]}"
         settings = dict.fromkeys(("ZDYNAMO_NODES", "ZDYNAMO_ADDRESS", "ZDYNAMO_CLUSTER_SEEDS"), address)
+        settings |= {"ZDYNAMO_CLUSTER_REPLACE": "db1", "ZDYNAMO_LIMITS_BUCKETS": "named"}
 
         done = run(command, settings | {"ZDYNAMO_TOKEN": "not-a-token", "ZDYNAMO_SECURITY_KEYS": "absent.key"})
 
         contacted, _, _ = select.select([users_node], [], [], 0)
     assert done.returncode == 0, done.stdout + done.stderr
     assert not contacted
+
+
+@pytest.mark.parametrize("flag", ["", pytest.param("--ceiling", marks=pytest.mark.release)])
+def test_bench_applies_exported_tuning_to_its_nodes(flag):
+    settings = {"ZDYNAMO_LIMITS_VALUE_BYTES_MAX": "2000000"}
+
+    done = run(f"-m zdynamo bench {SHORT_RUN} --value-bytes=2000001 {flag}", settings)
+
+    assert done.returncode != 0
+    assert "2000000" in done.stderr
 
 
 def test_a_tool_reads_the_token_for_a_running_cluster():

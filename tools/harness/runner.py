@@ -7,7 +7,8 @@ A tool is a module with a docstring, which is its help text, and three names:
 - `run(options)`, which returns a result. With --json, the runner prints the result's fields and properties.
 - `show(result)`, which prints the result in human-readable form.
 
-A tool does not see the user's `ZDYNAMO_*` variables, unless its option `node` names a running cluster.
+A tool does not see the user's `ZDYNAMO_*` variables, unless its option `node` names a running cluster. If that
+option is empty, the tool keeps the variables for tuning, like `zdynamo bench`.
 
 The exit status is 1 if the run fails or the result's `holds` is false, 2 for invalid usage, and 130 after an interrupt.
 A result can override the status with an `exit_status` attribute.
@@ -78,7 +79,7 @@ def run_tool(
     try:
         options, as_json = parse_options(kind, sys.argv[1:], doc)
         if not getattr(options, "node", None):
-            clear_exported_settings()
+            clear_exported_settings(keeps_tuning=hasattr(options, "node"))
         result = run(options)
     except ZdynamoError as error:
         note(str(error))

@@ -7,6 +7,7 @@ so no orphans remain.
 import math
 import os
 import random
+import re
 import signal
 import socket
 import string
@@ -32,6 +33,11 @@ POLL_SECONDS = 0.05
 PING_SECONDS = 0.5
 IDENTITY = "membership.json"  # Exists in the data directory of a node that belongs to a cluster.
 STOP_SECONDS = 10.0  # Grace period before SIGKILL.
+# The variables that name no cluster, address or file. A benchmark chooses its own storage engine and bucket.
+TUNING = re.compile(
+    r"ZDYNAMO_(QUORUM_|REPAIR_|MEMBERSHIP_|LOG_|TRACING_|COMPAT_|STORAGE_(?!ENGINE)|LIMITS_(?!BUCKETS)"
+    r"|CLUSTER_(N|PARTITIONS)$|NODE_(PRIORITY|WEIGHT|ZONE)$)"
+)
 
 
 class ClusterFailed(ZdynamoError):
@@ -261,13 +267,13 @@ class LocalCluster:
         return False
 
 
-def clear_exported_settings() -> None:
+def clear_exported_settings(*, keeps_tuning: bool = False) -> None:
     """Remove the user's `ZDYNAMO_*` variables from this process, before it starts a temporary cluster.
 
     They describe another cluster. With its seeds, for example, the temporary nodes would contact it.
     """
     for name in list(os.environ):
-        if name.startswith("ZDYNAMO_"):
+        if name.startswith("ZDYNAMO_") and not (keeps_tuning and TUNING.match(name)):
             del os.environ[name]
 
 

@@ -57,8 +57,8 @@ def bench(
 ) -> None:
     """Measure put and get throughput and latency.
 
-    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards. Otherwise, it ignores
-    the ZDYNAMO_* variables.
+    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards. Otherwise, its nodes
+    use the ZDYNAMO_* variables for tuning, but not those for addresses, seeds, keys or directories.
 
     Example: zdynamo bench --node 127.0.0.1:7400 --in-flight 64,256
     """
@@ -128,7 +128,7 @@ def _nodes(given: Sequence[str], storage: str) -> Iterator[Sequence[str]]:
     refuse_on_windows("bench without --node")
     from zdynamo.devtools.local_cluster import LocalCluster, clear_exported_settings, free_ports
 
-    clear_exported_settings()
+    clear_exported_settings(keeps_tuning=True)
     memory, port = storage == "memory", free_ports(NODES)
     with (
         tempfile.TemporaryDirectory(prefix="zdynamo-bench-") as folder,
