@@ -5,7 +5,7 @@ import signal
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import aclosing, contextmanager
+from contextlib import ExitStack, aclosing, contextmanager
 from ssl import SSLContext
 
 from msgspec import Struct
@@ -181,22 +181,16 @@ async def _follow(job: Job, copier: Copier, stop: asyncio.Event) -> None:
 def _stop_request(job: Job) -> Iterator[asyncio.Event]:
     """Yield an event that ends the following. The first SIGINT or SIGTERM sets it, and a second one interrupts."""
     stop, loop = asyncio.Event(), asyncio.get_running_loop()
-    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM) if job.follow}
-
-    def restore_handlers() -> None:
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
 
     def on_signal(*_: object) -> None:
-        restore_handlers()
+        handlers.close()
         stop.set()
         loop.call_soon_threadsafe(note, "copying the remaining keys; press Ctrl-C again to abort")
 
-    for number in handlers:
-        signal.signal(number, on_signal)
-    if not job.follow:
-        stop.set()
-    try:
+    with ExitStack() as handlers:
+        if job.follow:
+            for number in (signal.SIGINT, signal.SIGTERM):
+                handlers.callback(signal.signal, number, signal.signal(number, on_signal))
+        else:
+            stop.set()
         yield stop
-    finally:
-        restore_handlers()

@@ -10,7 +10,7 @@ from typer.core import TyperGroup
 
 from zdynamo.cli.error_lines import describe_error, without_secrets
 from zdynamo.console import DONE, FAILED, INTERRUPTED, USAGE, WrongUsage, discard_output, note, refuse_on_windows
-from zdynamo.system.processes import end_as_interrupted
+from zdynamo.system.processes import end_as_interrupted, forced_exit
 from zdynamo.system.stdout import configure_output
 
 # The sections of the help text. Each maps a command to its module, which is imported when the command is used.
@@ -132,6 +132,7 @@ def run() -> None:
         print("zdynamo: standard output is closed: redirect it to a file or to /dev/null", file=sys.stderr)
         sys.exit(FAILED)
     configure_output()
+    forced_exit.callback(os._exit, _exit_code(INTERRUPTED, sys.argv[1:]))
     end_as_interrupted()
     code = main(sys.argv[1:])
     try:
@@ -176,4 +177,8 @@ def main(arguments: list[str]) -> int:
         if line:
             settings = [value for name, value in os.environ.items() if name.startswith("ZDYNAMO_")]
             note(without_secrets(line, inputs=arguments + settings))
+    return _exit_code(code, arguments)
+
+
+def _exit_code(code: int, arguments: list[str]) -> int:
     return DONE if code == INTERRUPTED and LONG_RUNNING & set(arguments[:1]) else code

@@ -1,19 +1,16 @@
 """Runs the event loop of a command, so that SIGINT, SIGTERM and SIGHUP stop it promptly and let it clean up."""
 
 import asyncio
-import math
 import signal
-import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import ExitStack
+from functools import cache
 from threading import Thread, current_thread, main_thread
 from typing import Any, TypeVar
 
 from zdynamo.system.platforms import run_on_selector_loop
-from zdynamo.system.processes import ending_signals
-
-DUPLICATE_S = 1.0  # Signals within this time count as one, because `timeout` and a closing terminal each send two.
+from zdynamo.system.processes import ending_signals, start_exit_timer
 
 T = TypeVar("T")
 
@@ -22,7 +19,7 @@ def run_interruptibly(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine. On a terminating signal, cancel it, wait for it, and raise KeyboardInterrupt.
 
     An exception from the signal handler could instead break any task or callback, including the client's I/O, which
-    the cleanup needs. Only a further signal takes that risk.
+    the cleanup needs.
     """
     try:
         return run_on_selector_loop(_cancel_on_signals(main) if current_thread() is main_thread() else main)
@@ -33,16 +30,11 @@ def run_interruptibly(main: Coroutine[Any, Any, T]) -> T:
 async def _cancel_on_signals(main: Coroutine[Any, Any, T]) -> T:
     loop = asyncio.get_running_loop()
     task = loop.create_task(main)
-    cancelled_at_s = math.inf
+    cancel_once = cache(task.cancel)  # `timeout` and a closing terminal each send two signals.
 
     def on_signal(*_: object) -> None:
-        nonlocal cancelled_at_s
-        if cancelled_at_s == math.inf:
-            cancelled_at_s = time.monotonic()
-            loop.call_soon_threadsafe(task.cancel)
-        elif time.monotonic() > cancelled_at_s + DUPLICATE_S:
-            loop.set_exception_handler(lambda *_: None)  # The default prints a traceback for each abandoned task.
-            raise KeyboardInterrupt
+        start_exit_timer()
+        loop.call_soon_threadsafe(cancel_once)
 
     with ExitStack() as stack:
         for number in ending_signals():

@@ -9,7 +9,7 @@ import socket
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from shutil import which
 from threading import Thread, Timer
 from types import FrameType
@@ -23,6 +23,9 @@ if not IS_WINDOWS:
 FILES = 65_536  # The descriptor limit to request. Each connection uses one descriptor.
 REPEAT_INTERRUPT_S = 0.1  # The delay lets the main thread leave the finalizer.
 FILE_LIMIT_REMEDY = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
+CLEANUP_S = 4  # The time that a command has to exit after a signal.
+
+forced_exit = ExitStack()  # The steps that end a command after `CLEANUP_S`, last first. Other programs have none.
 
 
 def command(module: str, *arguments: str) -> list[str]:
@@ -70,7 +73,18 @@ def _repeat_lost_interrupt(unraisable: "sys.UnraisableHookArgs") -> None:
 def _interrupt(number: int, frame: FrameType | None) -> NoReturn:
     if signal_name(number) == "SIGHUP":  # Both the kernel and the shell send it when a terminal closes.
         signal.signal(number, signal.SIG_IGN)
+    start_exit_timer()
     raise KeyboardInterrupt
+
+
+def start_exit_timer() -> None:
+    """Run `forced_exit` after `CLEANUP_S`, because cleanup can block, as on a full pipe. Further calls have no effect.
+
+    Unlike a thread, an alarm also works while the exiting interpreter flushes its output.
+    """
+    if not IS_WINDOWS and not callable(signal.getsignal(signal.SIGALRM)):
+        signal.signal(signal.SIGALRM, lambda *_: forced_exit.close())
+        signal.alarm(CLEANUP_S)
 
 
 @contextmanager

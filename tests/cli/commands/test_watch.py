@@ -164,6 +164,16 @@ def test_a_signal_lets_the_running_command_finish(cluster: IpcCluster, db: Clien
 
 
 @pytest.mark.slow
+def test_a_signal_ends_a_command_that_does_not_finish(cluster: IpcCluster, db: Client) -> None:
+    with synced_watch(cluster, "stuck", "--exec", f"kill -TERM $PPID; sleep {2 * WITHIN_S}; echo late") as process:
+        db.put("stuck", 1)
+
+        output, _ = process.communicate(timeout=WITHIN_S)  # The pipe stays open while any descendant runs.
+
+        assert (output, process.returncode) == ("", 0)
+
+
+@pytest.mark.slow
 def test_a_reader_that_buffers_and_exits_loses_no_later_event(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
     arguments = ("--prefix", "pipe/", "--state", str(tmp_path / "state"))
     db.put_many({f"pipe/{number}": 1 for number in range(20)})

@@ -1,8 +1,10 @@
 """A command that receives a signal exits promptly, and prints no traceback."""
 
+import os
 import signal
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 from harness.sample_data import wait_until
@@ -36,6 +38,38 @@ def test_a_load_that_waits_for_input_exits(number):
             load.send_signal(number)
 
             assert (load.wait(SETUP_MS / 1000), load.stderr.read().strip()) == (130, b"")
+
+
+def open_full_pipe(stack):
+    reading, writing = os.pipe()
+    stack.callback(os.close, reading)
+    stack.callback(os.close, writing)
+    os.set_blocking(writing, False)
+    os.write(writing, bytes(2**21))
+    os.set_blocking(writing, True)
+    return writing
+
+
+def test_one_signal_ends_commands_whose_reader_has_stalled(monkeypatch):
+    def start(arguments, number):
+        node = stack.enter_context(ScriptedNode(ScriptedCluster()))
+        output = open_full_pipe(stack)
+        program = command("zdynamo", *arguments.split(), f"--node={node.address}")
+        process = stack.enter_context(subprocess.Popen(program, stdin=subprocess.PIPE, stdout=output, stderr=output))
+        stack.callback(process.kill)
+        process.stdin.write(b'{"key": "k", "value": 1}\n')
+        process.stdin.close()
+        wait_until(lambda: node.received)
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(0.3)
+        process.send_signal(number)
+        return process
+
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)  # Buffered output blocks again at exit.
+    with ExitStack() as stack:  # The commands wait for their time limits concurrently.
+        stalled = [start("load --json", signal.SIGTERM), start("dump", signal.SIGHUP), start("get -", signal.SIGTERM)]
+
+        assert [process.wait(SETUP_MS / 1000) for process in stalled] == [130, 130, 130]
 
 
 def test_an_interrupt_during_the_imports_prints_nothing():

@@ -26,7 +26,7 @@ from zdynamo.compat.documents import with_former_top_fields
 from zdynamo.console import as_usage, format_table, note, one_line, short_count, short_latency, show_json
 from zdynamo.errors import Refused, RequestError
 from zdynamo.plurals import counted
-from zdynamo.system.processes import received_termination, signals
+from zdynamo.system.processes import end_as_interrupted, received_termination, signals
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -79,15 +79,12 @@ def top(
         with as_usage(Refused):
             check_bucket(bucket)
     with connect(nodes, timeout_ms) as client:
-        try:
-            if keys:
-                _print_keys(client, bucket, interval, timeout_ms, once=once, as_json=as_json)
-            elif once or as_json or not sys.stdout.isatty():
-                _print(client, interval, timeout_ms, once=once, as_json=as_json)
-            else:
-                _live(client, interval, timeout_ms)
-        except KeyboardInterrupt:  # Ctrl-C is the normal way to exit.
-            return
+        if keys:
+            _print_keys(client, bucket, interval, timeout_ms, once=once, as_json=as_json)
+        elif once or as_json or not sys.stdout.isatty():
+            _print(client, interval, timeout_ms, once=once, as_json=as_json)
+        else:
+            _live(client, interval, timeout_ms)
 
 
 def _print(client: "Client", interval: float, timeout_ms: int, *, once: bool, as_json: bool) -> None:
@@ -130,6 +127,7 @@ def _live(client: "Client", interval: float, timeout_ms: int) -> None:
         return render_screen(before, after, console.width, console.height, problem)
 
     wake = signals()  # KeyboardInterrupt could leave the screen partly drawn, or be swallowed.
+    end_as_interrupted()  # SIGTERM and SIGHUP must not wait for a stalled node or terminal.
     with Live(screen(), console=console, screen=True, auto_refresh=False) as live:
         while True:
             select([wake], [], [], interval)
