@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Iterable
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -29,12 +30,22 @@ START_OVER = f"to start over, move {VENV} elsewhere"
 
 
 def is_intact() -> bool:
-    """Return True if the environment imports this checkout, and nothing has left it since the last installation."""
+    """Return True if the environment imports this checkout, and has lost nothing that the project needs."""
     spec = find_spec("zdynamo")
     if not (spec and spec.origin and INVENTORY.exists()):
         return False
     imports_checkout = Path(spec.origin).parent.samefile(CHECKOUT / "zdynamo")
-    return imports_checkout and set(INVENTORY.read_bytes().splitlines()) <= list_inventory()
+    missing = set(INVENTORY.read_bytes().splitlines()) - list_inventory()
+    return imports_checkout and not (missing and is_damaged([Path(os.fsdecode(path)) for path in missing]))
+
+
+def is_damaged(missing: list[Path]) -> bool:
+    """Return False if the paths are missing only because the user has changed versions, or removed other packages."""
+    if BIN / "activate" in missing or not all(path.is_relative_to(VENV) for path in missing):
+        return True
+    installed = select_own_packages(PACKAGES.iterdir())
+    removed = set(select_own_packages(missing).values()) - set(installed.values())
+    return bool(removed) or not all(map(is_complete, installed))
 
 
 def list_inventory() -> set[bytes]:
@@ -59,12 +70,17 @@ def install(requirement: str) -> None:
 
 def unregister_incomplete_packages() -> None:
     """Remove the metadata of the project's incomplete packages, because pip takes it as proof of an installation."""
+    for metadata in select_own_packages(PACKAGES.iterdir()):
+        if not is_complete(metadata):
+            shutil.rmtree(metadata)
+
+
+def select_own_packages(paths: Iterable[Path]) -> dict[Path, str]:
+    """Return the paths that are the metadata of the project's packages, each with the package's name."""
     pinned = re.findall(r"(?m)^([\w.-]+)==", (CHECKOUT / "constraints.txt").read_text())
     ours = {normalize(name) for name in ("pip", "zdynamo", *pinned)}
-    for metadata in list(PACKAGES.glob("*.dist-info")):
-        name = normalize(metadata.name.partition("-")[0])
-        if name in ours and not is_complete(metadata):
-            shutil.rmtree(metadata)
+    names = {path: normalize(path.name.partition("-")[0]) for path in paths if path.suffix == ".dist-info"}
+    return {path: name for path, name in names.items() if name in ours}
 
 
 def normalize(name: str) -> str:

@@ -41,17 +41,19 @@ DAMAGE = {
 }
 
 
-def write_wheel(folder, name, metadata=""):
+def write_wheel(folder, name, metadata="", version=1):
     """Write a package with a command of the same name, which prints the location of its source."""
-    info = f"{name}-1.dist-info"
+    info = f"{name}-{version}.dist-info"
     files = {
         f"{name}/__init__.py": SOURCE,
-        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n{metadata}",
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n{metadata}",
         f"{info}/WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
         f"{info}/entry_points.txt": f"[console_scripts]\n{name} = {name}:main\n",
     }
+    if name == "library":
+        files[f"only_in_{version}.py"] = ""
     files[f"{info}/RECORD"] = "".join(f"{path},,\n" for path in [*files, f"{info}/RECORD"])
-    with ZipFile(folder / f"{name}-1-py3-none-any.whl", "w") as wheel:
+    with ZipFile(folder / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
         for path, text in files.items():
             wheel.writestr(path, text)
 
@@ -100,6 +102,25 @@ def assert_is_installed(root):
 
 
 def test_an_added_package_causes_no_installation(checkout):
+    assert_is_installed(checkout)
+
+
+@pytest.mark.parametrize("change", ["install -U library own", "uninstall --yes own"])
+def test_an_upgrade_or_the_removal_of_an_added_package_causes_no_installation(change, checkout):
+    shell(checkout, "touch constraints.txt; make venv")  # The inventory now includes the added package.
+    write_wheel(checkout / "wheels", "library", version=2)
+    write_wheel(checkout / "wheels", "own", version=2)
+
+    shell(checkout, f".venv/bin/pip {change}")
+
+    assert "installing" not in shell(checkout, "make venv")
+
+
+def test_an_upgraded_package_that_is_damaged_is_repaired(checkout):
+    write_wheel(checkout / "wheels", "library", version=2)
+
+    shell(checkout, f".venv/bin/pip install -U library; rm -r {PACKAGES}/library; make venv")
+
     assert_is_installed(checkout)
 
 
