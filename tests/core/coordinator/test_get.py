@@ -49,7 +49,9 @@ def test_the_quorum_is_not_met_with_too_few_settled_owners() -> None:
     lost = node.receive("c", ReplicaFetched(fetch_of(begun), False, 0, b""))
 
     assert responses(lost) == [
-        QuorumNotMet(request_id(1), 2, 1, "2 replicas are fallbacks or recovering, and may lack the key")
+        QuorumNotMet(
+            request_id(1), 2, 1, "2 replicas are fallbacks or recovering, and may lack the key: see zdynamo status"
+        )
     ]
 
 

@@ -279,7 +279,7 @@ def test_a_listing_fails_with_too_few_settled_owners() -> None:
     lost = node.receive("b", listed(number_of(begun), settled=False))
 
     assert responses(begun) == []
-    reason = "2 replicas are recovering or stale"
+    reason = "2 replicas are recovering or stale: see zdynamo status"
     assert responses(lost) == [QuorumNotMet(request_id(1), 2, 0, reason)]
 
 
