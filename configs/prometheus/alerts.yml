@@ -162,7 +162,9 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} requests per second lack a valid token or a permission"
-          action: Find the reason in the log event request.denied, and give that client a new token from zdynamo token.
+          action: >-
+            Find the reason in the log event request.denied, and give that client a new token from zdynamo token.
+            If an HTTP client authenticates only after a 401, make it send its token with every request.
 
       - alert: ZdynamoOverloaded
         expr: sum by (instance) (rate(zdynamo_requests_total{outcome="overloaded"}[5m])) > 1
