@@ -51,7 +51,7 @@ def count_page(session):
         session["pages"] += 1
 
 
-def run_during_pages(site, cookies, action, *, then):
+def run_during_pages(site, cookies, action, *, then, status=200):
     """Run the action while a page has loaded each session. Finish the pages with `then`, and return their cookies."""
     if not cookies:
         action()
@@ -59,11 +59,12 @@ def run_during_pages(site, cookies, action, *, then):
 
     def view(session):
         assert session.keys()
-        others.extend(run_during_pages(site, cookies[1:], action, then=then))
+        others.extend(run_during_pages(site, cookies[1:], action, then=then, status=status))
         then(session)
 
     others = []
     page = site.page(cookies[0], view)
+    assert page.status == status
     return [page.cookie, *others]
 
 
@@ -74,14 +75,15 @@ def test_the_command_ends_sessions_that_are_saved_during_and_after_it(site, clus
         with ThreadPoolExecutor(max_workers=1) as pool:
             deletion = pool.submit(run_pipeline, cluster, DELETE)
             while not deletion.done():
-                site.page(next(cookies), count_page)
+                assert site.page(next(cookies), count_page).status in (200, status_of_ended_save)
         assert deletion.result() == b"%d keys deleted\n" % (IDLE_USERS + ACTIVE_USERS)
 
+    status_of_ended_save = 400 if isinstance(site, DjangoSite) else 200
     idle = [site.write(user="idle").cookie for _ in range(IDLE_USERS)]
     active = log_in_users(site)
     assert count_logins(site, active) == ACTIVE_USERS
 
-    latest = run_during_pages(site, active, delete_while_browsing, then=count_page)
+    latest = run_during_pages(site, active, delete_while_browsing, then=count_page, status=status_of_ended_save)
 
     assert count_logins(site, [*idle, *active, *latest]) == 0
 
