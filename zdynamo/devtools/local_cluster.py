@@ -23,7 +23,7 @@ from zdynamo.admin.rpc import topology_of
 from zdynamo.errors import ConfigError, RequestError, ZdynamoError
 from zdynamo.gateway.tls import unverified_context
 from zdynamo.system.addresses import PORT_MAX
-from zdynamo.system.processes import command
+from zdynamo.system.processes import command, forced_exit
 
 HOST = "127.0.0.1"
 PORTS_PER_NODE = 10  # Spacing between the nodes' client ports.
@@ -241,10 +241,11 @@ class LocalCluster:
                 yield child, code
 
     def stop(self) -> None:
-        """Send SIGTERM to all nodes and wait. Kill them on Ctrl-C or after `STOP_SECONDS`."""
+        """Send SIGTERM to all nodes and wait. Kill them on Ctrl-C, at a forced exit or after `STOP_SECONDS`."""
         running = [child.process for child in self.children if child.process and child.ended is None]
         try:
             for process in running:
+                forced_exit.callback(process.kill)
                 process.send_signal(signal.SIGTERM)
             deadline = time.monotonic() + STOP_SECONDS
             for process in running:

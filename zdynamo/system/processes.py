@@ -25,7 +25,7 @@ REPEAT_INTERRUPT_S = 0.1  # The delay lets the main thread leave the finalizer.
 FILE_LIMIT_REMEDY = "raise the limit (ulimit -n, or LimitNOFILE= in systemd)"
 CLEANUP_S = 4  # The time that a command has to exit after a signal.
 
-forced_exit = ExitStack()  # The steps that end a command after `CLEANUP_S`, last first. Other programs have none.
+forced_exit = ExitStack()  # The steps to take after `CLEANUP_S`, last first. Only the CLI adds the exit itself.
 
 
 def command(module: str, *arguments: str) -> list[str]:

@@ -1,16 +1,18 @@
 """A command that receives a signal exits promptly, and prints no traceback."""
 
+import json
 import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 from harness.sample_data import wait_until
 from support.deadlines import SETUP_MS
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.system.processes import command
 
 pytestmark = pytest.mark.slow
@@ -70,6 +72,27 @@ def test_one_signal_ends_commands_whose_reader_has_stalled(monkeypatch):
         stalled = [start("load --json", signal.SIGTERM), start("dump", signal.SIGHUP), start("get -", signal.SIGTERM)]
 
         assert [process.wait(SETUP_MS / 1000) for process in stalled] == [130, 130, 130]
+
+
+def test_a_local_cluster_leaves_no_frozen_node_behind(tmp_path):
+    def has_exited():
+        state = subprocess.run(["ps", "-ostat=", str(node["pid"])], capture_output=True, check=False).stdout
+        return state.strip()[:1] in (b"", b"Z")
+
+    port = free_ports(1)
+    arguments = command("zdynamo", "local", "--json", "--nodes=1", f"--port={port}", f"--data={tmp_path}")
+    with subprocess.Popen(arguments, stdout=subprocess.PIPE) as local:
+        (node,) = json.loads(local.stdout.readline())["nodes"]
+        os.kill(node["pid"], signal.SIGSTOP)
+        try:
+            local.terminate()
+
+            assert local.wait(SETUP_MS / 1000) == 0
+            wait_until(has_exited)
+        finally:
+            with suppress(ProcessLookupError):
+                os.kill(node["pid"], signal.SIGKILL)
+    assert "node.stopped" not in (tmp_path / "a.log").read_text()  # The kernel has not resumed it as an orphan.
 
 
 def test_an_interrupt_during_the_imports_prints_nothing():
