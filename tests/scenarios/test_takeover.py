@@ -163,6 +163,20 @@ def test_no_request_waits_for_an_owner_that_another_request_has_found_faulty():
     assert cluster.hedge() < failover_ms
 
 
+@pytest.mark.parametrize(("prompt_ms", "claims"), [(200, 0), (2_000, 1)])
+def test_a_term_returns_only_to_an_owner_that_stays_prompt(prompt_ms, claims):
+    cluster = Cluster()
+    assert claims_after_a_long_turn(cluster) > 0
+    cluster.simulation.run(100)
+    cluster.hedge()
+    before = cluster.claims
+
+    cluster.simulation.run(prompt_ms)
+    cluster.hedge()
+
+    assert cluster.claims - before == claims
+
+
 def test_a_large_value_does_not_keep_requests_at_an_owner_that_is_always_slow():
     cluster = Cluster()
     cluster.store_large_value(mib=6)

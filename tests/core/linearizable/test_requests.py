@@ -7,6 +7,7 @@ from support.owners import BUCKET, KEY, VOTING, Owners
 
 from zdynamo.core.events import FromClients, PeerUnreachable, ViewChanged
 from zdynamo.core.linearizable.requests import CONTENT_TYPE_MAX
+from zdynamo.core.linearizable.takeover import FAULT_KEPT_MS
 from zdynamo.core.records.record import Record, Sibling, VersionVector, encode_record
 from zdynamo.core.records.register import Register, encode_register
 from zdynamo.protocol.client import Found, Mutate, Mutated, Refused
@@ -123,7 +124,7 @@ def test_a_first_owner_that_only_answers_pings_is_bypassed_after_half_of_the_dea
     assert owners.run(write, "bc").result == 1
 
 
-def test_a_lagging_owner_is_used_again_once_it_answers_a_ping_although_earlier_pings_were_lost():
+def test_a_lagging_owner_is_used_again_a_second_after_it_answers_a_ping_although_earlier_pings_were_lost():
     owners = Owners()
     bypassing = owners.put("b", b"x", attempt=1)
     wait(owners, 150, "bc")
@@ -132,6 +133,7 @@ def test_a_lagging_owner_is_used_again_once_it_answers_a_ping_although_earlier_p
     for _ in range(2):
         owners.put("b", b"y", attempt=1)
         owners.flow("abc", (*VOTING, Ping, Pong))
+        owners.advance(FAULT_KEPT_MS)
 
     assert claims(owners) == [1, 1, 0]
 

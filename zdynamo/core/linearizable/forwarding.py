@@ -61,7 +61,7 @@ class ProposerForwards(Forwards):
         return [
             peer
             for peer, lag_ms in lags_ms.items()
-            if not lag_ms or self._takeover.excuse(peer, lag_ms, operation.message, operation.value_bytes)
+            if self._takeover.excuse(peer, lag_ms, operation.message, operation.value_bytes)
         ]
 
     def ping(self, owners: tuple[NodeId, ...]) -> list[Effect]:

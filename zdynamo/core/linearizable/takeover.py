@@ -9,7 +9,8 @@ requests, plus the time to store the key's value. Four limits keep failover fast
 - An owner that works through a queue keeps sending messages, so a queue does not explain a longer silence. A client
   hedges only after its own peak latency, by which time a frozen owner has usually been silent for that long.
 - Queues and values explain at most `DEADLINE_SHARE` of a request's time.
-- They explain nothing for an owner that is known to be faulty. Otherwise the load of a takeover would undo it.
+- An owner stays faulty for `FAULT_KEPT_MS`. Otherwise the load of a takeover would undo it, and so would each prompt
+  ping of a throttled owner.
 """
 
 from collections import Counter
@@ -55,14 +56,16 @@ class TakeoverRule(Service):
     def excuse(self, peer: NodeId, lag_ms: int, message: DataRequest, value_bytes: int) -> bool:
         """Return True if a request should stay with a peer that lags by `lag_ms`. Remember a lag that is a fault."""
         if lag_ms <= self._store.syncs.pong_delay_ms:
-            return True
+            return not self._is_faulty(peer)
         work_ms = self._queue_ms(peer, client=message.request[:CLIENT_BYTES]) + value_bytes // PROPOSED_BYTES_PER_MS
         if lag_ms + NEAR_MS > work_ms or self._round_trips.is_outlier(peer):  # A lag omits the first `NEAR_MS`.
             self._placement.drop_former_members(self._faulty_until_ms)
             self._faulty_until_ms[peer] = self._step.now_ms + FAULT_KEPT_MS
-        is_faulty = self._step.now_ms < self._faulty_until_ms.get(peer, 0)
         delay_ms = self._round_trips.delay_ms(peer)  # Unlike the lag, it includes the queueing that all peers share.
-        return not is_faulty and delay_ms <= DEADLINE_SHARE * message.deadline_ms
+        return not self._is_faulty(peer) and delay_ms <= DEADLINE_SHARE * message.deadline_ms
+
+    def _is_faulty(self, peer: NodeId) -> bool:
+        return self._step.now_ms < self._faulty_until_ms.get(peer, 0)
 
     def _queue_ms(self, peer: NodeId, client: bytes) -> int:
         """Return the longest likely wait in the queue, or 0 if the peer has been silent for too long to be busy."""
