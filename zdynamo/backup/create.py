@@ -348,7 +348,8 @@ def _identity(file: CheckpointFile) -> tuple[str, int, int]:
 
 
 def _identity_of(path: Path) -> tuple[str, int, int]:
-    return path.name, path.stat().st_size, path.stat().st_mtime_ns // FILE_TIME_NS
+    """Return the identity of a copy, or of a dangling link that an interrupted verification has left."""
+    return path.name, path.lstat().st_size, path.lstat().st_mtime_ns // FILE_TIME_NS
 
 
 def _delete_unusable(folder: Path, keep: Set[tuple[NodeId, str, int, int]]) -> None:

@@ -512,6 +512,17 @@ def test_an_interrupted_backup_releases_the_nodes(scripted, monkeypatch, request
     assert cluster.received(Checkpoint)[-1][1].step == "drop"
 
 
+def test_the_links_of_a_killed_verification_do_not_fail_the_next_backup(client, monkeypatch):
+    monkeypatch.setattr("zdynamo.backup.create.FLUSH_SECONDS", 0)
+    links = Path("backups", OLDER + UNFINISHED, "zdynamo-verify-0")  # Their place if /tmp is not writable.
+    links.mkdir(parents=True)
+    (links / "CURRENT").symlink_to("deleted as unusable")
+
+    done = run("backup", "backups", "--full-speed")
+
+    assert (done.returncode, done.stderr, links.exists()) == (0, "", False)
+
+
 def restore_with_interrupt(monkeypatch, function, *flags):
     """Interrupt a restore just after its first call of a function of `os` or `shutil`."""
     original = pkgutil.resolve_name(function)
