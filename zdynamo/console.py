@@ -16,7 +16,6 @@ from zdynamo.errors import ZdynamoError
 from zdynamo.system.platforms import IS_WINDOWS
 
 if TYPE_CHECKING:
-    from rich.live import Live
     from rich.text import Text
 
 GAP = "  "
@@ -256,7 +255,8 @@ def progress_bar(
         yield update
 
 
-def _live_bar(meter: ProgressMeter, label: Callable[[], str]) -> "Live":
+@contextmanager
+def _live_bar(meter: ProgressMeter, label: Callable[[], str]) -> Iterator[None]:
     from rich.console import Console
     from rich.live import Live
     from rich.progress_bar import ProgressBar
@@ -269,4 +269,6 @@ def _live_bar(meter: ProgressMeter, label: Callable[[], str]) -> "Live":
         row.add_row(Text(one_line(label())), bar, Text(meter.summary(time.monotonic())))
         return row
 
-    return Live(get_renderable=render, console=Console(stderr=True), transient=True, redirect_stdout=False)
+    with Live(get_renderable=render, console=Console(stderr=True), transient=True, redirect_stdout=False) as live:
+        live.console.show_cursor()  # A forced exit would leave it hidden.
+        yield

@@ -118,3 +118,13 @@ def test_a_terminal_shows_progress_next_to_a_bar():
     program = "from zdynamo.console import *\nwith progress_bar('[red]', 9, unit='keys') as update: update(advance=4)"
 
     assert re.search(r"\[red\] .* 4 of 9 keys", terminal_output([sys.executable, "-c", program]))
+
+
+@pytest.mark.slow
+def test_a_forced_exit_during_a_bar_leaves_the_cursor_visible():
+    program = "import os, zdynamo.console\nwith zdynamo.console.progress_bar('working'): os._exit(0)"
+    show_cursor, hide_cursor = "\x1b[?25h", "\x1b[?25l"
+
+    shown = terminal_output(["env", "TERM=xterm", sys.executable, "-c", program])
+
+    assert shown.rfind(show_cursor) > shown.rfind(hide_cursor)
