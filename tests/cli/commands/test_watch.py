@@ -174,6 +174,20 @@ def test_a_signal_ends_a_command_that_does_not_finish(cluster: IpcCluster, db: C
 
 
 @pytest.mark.slow
+def test_a_forced_exit_saves_the_state_and_spares_the_reader(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
+    db.put_many({"forced/1": 1, "forced/2": 2})
+    hangs_second_time = f"mkdir {tmp_path}/ran || {{ kill -TERM $PPID; sleep {2 * WITHIN_S}; }}"
+    arguments = ("--prefix=forced/", f"--state={tmp_path}/state", "--exec", hangs_second_time)
+    command = [sys.executable, "-m", "zdynamo", "watch", "--node", cluster.address("a"), *arguments]
+    shell = ["bash", "-c", 'exec "$@" > >(cat; echo read to the end)', "bash"]  # The reader is a child of the watch.
+
+    output = subprocess.check_output([*shell, *command], env=ENVIRONMENT, text=True, timeout=WITHIN_S)
+
+    versions = StateFile(tmp_path / "state", "default", key=None, prefix=b"forced/").known.values()
+    assert (output, sorted(map(bool, versions))) == ("read to the end\n", [False, True])
+
+
+@pytest.mark.slow
 def test_a_reader_that_buffers_and_exits_loses_no_later_event(cluster: IpcCluster, db: Client, tmp_path: Path) -> None:
     arguments = ("--prefix", "pipe/", "--state", str(tmp_path / "state"))
     db.put_many({f"pipe/{number}": 1 for number in range(20)})

@@ -42,14 +42,14 @@ def refuse_calls(event, arguments):
         raise ValueError("current limit exceeds maximum limit")
 
 
+def stat(path, *, stat=os.stat, **options):
+    refuse_calls("open", [path])  # `stat` raises no audit event.
+    return stat(path, **options)
+
+
 def emulate_macos():
     import resource
 
-    def stat(path, *, stat=os.stat, **options):
-        refuse_calls("open", [path])  # `stat` raises no audit event.
-        return stat(path, **options)
-
-    os.stat = stat
     resource.setrlimit(resource.RLIMIT_NOFILE, (MACOS_FILES_DEFAULT, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
 
 
@@ -75,4 +75,5 @@ def emulate_windows():
 
 remove(LINUX_ONLY)
 sys.addaudithook(refuse_calls)
+os.stat = stat
 {"macos": emulate_macos, "windows": emulate_windows}[os.environ["EMULATED_SYSTEM"]]()
