@@ -57,8 +57,9 @@ def bench(
 ) -> None:
     """Measure put and get throughput and latency.
 
-    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards. Otherwise, its nodes
-    use the ZDYNAMO_* variables for tuning, but not those for addresses, seeds, keys or directories.
+    With --node, the benchmark writes to the bucket `bench` and deletes its keys afterwards, which SIGTERM can cut
+    short. Otherwise, its nodes use the ZDYNAMO_* variables for tuning, but not those for addresses, seeds, keys or
+    directories.
 
     Example: zdynamo bench --node 127.0.0.1:7400 --in-flight 64,256
     """
