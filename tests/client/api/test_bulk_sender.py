@@ -53,16 +53,9 @@ def final_outcome(request, first, second):
     return run(BulkSender(lambda: 0, DEADLINE_MS).send([GET, request]), lambda _: next(responses))[1]
 
 
-@pytest.mark.parametrize(("each", "cost_ms"), [(GET, 100), (SMALL_PUT, 35), (DELETE, 35)])
-def test_requests_that_need_many_deadlines_all_succeed(each, cost_ms):
-    assert SlowCluster(lambda _: cost_ms).send([each] * 1_000) == [DONE] * 1_000
-
-
-def test_only_the_first_batch_has_failures_on_a_cluster_that_is_too_slow_for_it():
-    outcomes = SlowCluster(lambda _: 100).send([DELETE] * 1_000)
-
-    assert TIMEOUT in outcomes
-    assert outcomes[512:] == [DONE] * 488
+@pytest.mark.parametrize("each", [GET, SMALL_PUT, DELETE])
+def test_requests_that_need_many_deadlines_all_succeed(each):
+    assert SlowCluster(lambda _: 100).send([each] * 1_000) == [DONE] * 1_000
 
 
 def test_large_writes_that_follow_small_ones_are_each_sent_once():
@@ -80,7 +73,14 @@ def test_batches_grow_on_a_fast_cluster_and_shrink_when_it_slows_down():
     assert len({at_ms for at_ms, _ in cluster.sent}) < 100
 
 
-@pytest.mark.parametrize(("each", "deadlines"), [(GET, 1), (SMALL_PUT, 2), (LARGE_PUT, 5)])
+def test_an_outage_fails_all_requests_within_two_deadlines():
+    cluster = SlowCluster(lambda _: 10**9)
+
+    assert cluster.send([LARGE_PUT] * 50) == [TIMEOUT] * 50
+    assert cluster.now_ms <= 2 * DEADLINE_MS
+
+
+@pytest.mark.parametrize(("each", "deadlines"), [(GET, 1), (SMALL_PUT, 2)])
 def test_a_frozen_cluster_fails_all_requests_within_a_few_deadlines(each, deadlines):
     cluster = SlowCluster(lambda _: 10**9)
 
@@ -113,6 +113,18 @@ def test_a_page_does_not_wait_for_frozen_owners_in_each_batch():
     run(BulkSender(lambda: sum(waits_ms), DEADLINE_MS).send([LARGE_PUT] * 16), serve)
 
     assert sum(waits_ms) <= 5 * DEADLINE_MS
+
+
+def test_frozen_owners_of_some_keys_cost_a_page_only_one_long_deadline():
+    def serve(batch):
+        waits_ms.append(batch.deadline_ms)
+        return [OutcomeUnknown(UNSENT, 2, 1), *[DONE] * (len(batch.requests) - 1)]
+
+    waits_ms = []
+
+    run(BulkSender(lambda: sum(waits_ms), DEADLINE_MS).send([DELETE] * 1_000), serve)
+
+    assert sum(waits_ms) <= 8 * DEADLINE_MS
 
 
 def test_a_write_that_waits_keeps_its_expiry_time():
@@ -150,7 +162,7 @@ def test_reads_get_more_time_only_after_earlier_progress():
 
 @pytest.mark.parametrize("latency_ms", [1, DEADLINE_MS // 6, DEADLINE_MS // 2])
 @pytest.mark.parametrize("page", [[DELETE] * 1_000, [replace(SMALL_PUT, value=bytes(20_000))] * 200])
-def test_latency_splits_only_the_first_page_and_only_once(latency_ms, page):
+def test_latency_splits_only_the_first_page(latency_ms, page):
     def serve(batch):
         batches.append(batch)
         return [DONE] * len(batch.requests)
@@ -161,7 +173,37 @@ def test_latency_splits_only_the_first_page_and_only_once(latency_ms, page):
     for _ in range(3):
         run(sender.send(page), serve)
 
-    assert len(batches) <= 4
+    assert [batch.requests for batch in batches[-2:]] == [page, page]
+    assert len(batches[:-2]) <= 5
+
+
+@pytest.mark.parametrize("small_puts", [0, 200])
+def test_a_slow_link_that_allows_a_burst_fails_no_write(small_puts):
+    def cost_ms(request):
+        sizes.append(value_bytes_of(request))
+        return 0 if sum(sizes) < 100_000 else sizes[-1] // 40
+
+    sizes = []
+    page = [SMALL_PUT] * small_puts + [replace(SMALL_PUT, value=bytes(20_000))] * 150
+
+    assert SlowCluster(cost_ms).send(page) == [DONE] * len(page)
+
+
+@pytest.mark.parametrize(("earlier_puts", "outage_ms"), [(0, 1_500), (1, 4_000)])
+def test_a_short_loss_of_the_quorum_fails_no_write(earlier_puts, outage_ms):
+    sim = simulate(nodes=3, partitions=4, buckets={"b": {"consistency": "linearizable"}})
+    db = sim.client()
+    sender = BulkSender(db._now_ms, 1_000)
+    puts = [replace(SMALL_PUT, key=b"%d" % number, value=bytes(20_000)) for number in range(3)]
+    db._run(sender.send(puts[:earlier_puts]))
+    sim.stop("b")
+    sim.stop("c")
+    sim.wait_until_down("c")
+    sim.simulation.at(sim.time_ms + outage_ms, lambda: sim.start("b"))
+
+    outcomes = db._run(sender.send(puts))
+
+    assert {type(each) for each in outcomes} == {Done}
 
 
 @pytest.mark.slow

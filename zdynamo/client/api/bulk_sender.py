@@ -3,23 +3,23 @@
 The requests of a batch share one deadline, which large values, a slow link or busy nodes can exceed. A write with an
 unknown outcome cannot be repeated, because its first copy could still overwrite a later write. The rules are:
 
-1. A full batch of writes is sized to take the command's timeout. It shrinks if writes time out or take twice as long.
-2. The deadline is one timeout for a few writes, and several for a full batch, which may prove too large. Reads have an
-   unknown size, and count as a full batch while the command makes progress.
-3. If a batch makes progress, its failed requests are repeated where that is safe.
-4. Consecutive batches of a page wait for a missing quorum only once, for one timeout.
-5. If an outage still uses most of a deadline, as frozen nodes do, the rest of the page shares one timeout.
+1. The deadline of a batch is one timeout, or several if the previous batch has made progress.
+2. Batches of writes start small, and are sized to take a fifth of their deadline at the measured rate.
+3. Failed requests are repeated where that is safe, until the last batch of a page makes no progress.
+4. Consecutive batches of a page share one wait for a missing quorum, which outlasts the page's first deadline.
+5. If a batch makes no progress, or unresponsive owners delay it beyond that wait, the rest of the page is one batch.
 """
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec.structs import replace
 
 from zdynamo.client.api.update import StepsTo
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.flow.limits import value_bytes_of
+from zdynamo.client.engine.flow.window import WINDOW_MIN
 from zdynamo.client.engine.outcomes import NOT_STARTED, DeadlinePassed, NoNodeReached, NothingSent, Outcome
 from zdynamo.protocol.client import (
     ClientRequest,
@@ -31,10 +31,12 @@ from zdynamo.protocol.client import (
     Refused,
     WriteRequest,
 )
+from zdynamo.protocol.request_types import SUCCESS_RESPONSES
 
-WRITE_BYTES = 2**12  # A write counts as this many bytes in addition to its value.
-FIRST_BATCH_BYTES = 2**21
-EXTRA_TIMEOUTS = 3  # The further time for a full batch.
+WRITE_BYTES = 2**10  # A write counts as this many bytes in addition to its value.
+BYTES_PER_TIMEOUT_MIN = 32 * WRITE_BYTES
+LONG_DEADLINE_TIMEOUTS = 6
+SAFETY_FACTOR = 5  # A full batch meets its deadline unless the cluster becomes this many times slower.
 
 Unknown = DeadlinePassed | OutcomeUnknown
 
@@ -45,67 +47,67 @@ class BulkSender:
     def __init__(self, now_ms: Callable[[], int], timeout_ms: int) -> None:
         self._now_ms = now_ms
         self._timeout_ms = timeout_ms
-        self._extra_ms = EXTRA_TIMEOUTS * timeout_ms  # Zero once a node has refused such a deadline.
-        self._batch_bytes: float = FIRST_BATCH_BYTES
-        self._has_progressed = False  # In the latest batch.
+        self._long_deadline_ms = LONG_DEADLINE_TIMEOUTS * timeout_ms  # One timeout once a node has refused it.
+        self._deadline_ms = timeout_ms  # Of the next batch.
+        # With more writes, the short deadline of the first batch would shrink the client's window for the next ones.
+        self._bytes_per_timeout: float = (WINDOW_MIN - 1) * WRITE_BYTES
 
     def send(self, requests: Sequence[ClientRequest], *, age_ms: int = 0) -> StepsTo[list[Outcome]]:
         """Send a page of requests, and return their outcomes in order. Their TTLs were computed `age_ms` ago."""
         created_at_ms = self._now_ms() - age_ms
-        waits_until_ms = self._now_ms() + self._timeout_ms
+        wait_ms = self._deadline_ms + 0.7 * self._timeout_ms  # An existing outage is reported within two timeouts.
+        waits_until_ms = self._now_ms() + wait_ms
         outcomes: list[Outcome] = [NOT_STARTED] * len(requests)
         unsent = deque(enumerate(requests))
         has_stalled = False
         while unsent:
             started_at_ms = self._now_ms()
-            batch, size = _take(unsent, math.inf if has_stalled else self._batch_bytes, started_at_ms - created_at_ms)
-            deadline_ms = self._timeout_ms if has_stalled else self._deadline_ms(size)
-            latest = yield Batch([*batch.values()], read=list, deadline_ms=deadline_ms, fails_fast_at_ms=waits_until_ms)
-            elapsed_ms = max(1, self._now_ms() - started_at_ms)
+            free_bytes = math.inf if has_stalled else self._bytes_per_timeout * self._deadline_ms / self._timeout_ms
+            batch = _take(unsent, free_bytes, age_ms=started_at_ms - created_at_ms)
+            latest = yield Batch(
+                list(batch.values()), read=list, deadline_ms=self._deadline_ms, fails_fast_at_ms=waits_until_ms
+            )
+            self._measure(zip(batch.values(), latest, strict=True), elapsed_ms=self._now_ms() - started_at_ms)
 
-            self._has_progressed = not all(map(_is_transient, latest))
-            is_late = elapsed_ms > deadline_ms / 2
-            self._resize(size, elapsed_ms, has_timed_out=is_late and any(map(_is_transient, latest)))
-            if self._has_progressed and {QuorumNotMet, OutcomeUnknown}.isdisjoint(map(type, latest)):
-                waits_until_ms = self._now_ms() + self._timeout_ms
-            else:
-                has_stalled = is_late
-
+            has_progressed = not all(map(_is_transient, latest))
             for index, outcome in zip(batch, latest, strict=True):
                 # A repeated delete finds no value if its first copy was applied.
                 was_applied = isinstance(outcomes[index], Unknown) and isinstance(outcome, Done)
                 outcomes[index] = replace(outcome, changed=True) if was_applied else outcome
-                if deadline_ms > self._timeout_ms and _refuses_deadline(outcome):
-                    self._extra_ms = 0
+                if self._deadline_ms > self._timeout_ms and _refuses_deadline(outcome):
+                    self._long_deadline_ms = self._timeout_ms
                     unsent.append((index, requests[index]))
-                elif self._has_progressed and _should_repeat(requests[index], outcome):
+                elif (has_progressed or unsent) and _should_repeat(requests[index], outcome):
                     unsent.append((index, requests[index]))
+
+            if has_progressed and {QuorumNotMet, OutcomeUnknown}.isdisjoint(map(type, latest)):
+                waits_until_ms = self._now_ms() + wait_ms
+            overrun_ms = self._now_ms() - max(started_at_ms, waits_until_ms)
+            has_stalled = not has_progressed or overrun_ms > self._deadline_ms / 2
+            self._deadline_ms = self._timeout_ms if has_stalled else self._long_deadline_ms
         return outcomes
 
-    def _deadline_ms(self, written_bytes: int) -> int:
-        fullness = min(1, written_bytes / self._batch_bytes) if written_bytes else int(self._has_progressed)
-        return self._timeout_ms + int(fullness * self._extra_ms)
-
-    def _resize(self, written_bytes: int, elapsed_ms: int, *, has_timed_out: bool) -> None:
-        fitting_bytes = written_bytes * self._timeout_ms / elapsed_ms
-        if written_bytes and (has_timed_out or elapsed_ms > 2 * self._timeout_ms):
-            self._batch_bytes = fitting_bytes / 2  # The cluster may still be slowing down.
-        elif self._has_progressed:
-            self._batch_bytes = max(self._batch_bytes, fitting_bytes)
+    def _measure(self, results: Iterable[tuple[ClientRequest, Outcome]], *, elapsed_ms: int) -> None:
+        """Update the rate of writes. A batch that was on time cannot lower it, because latency dominates small ones."""
+        stored_bytes = sum(_written_bytes(each) for each, outcome in results if type(outcome) in SUCCESS_RESPONSES)
+        # The same factor limits growth, because a slow link may allow a burst, and larger values may follow.
+        needed_ms = max(SAFETY_FACTOR * elapsed_ms, self._long_deadline_ms / SAFETY_FACTOR)
+        kept_bytes = self._bytes_per_timeout if SAFETY_FACTOR * elapsed_ms <= self._deadline_ms else 0
+        self._bytes_per_timeout = max(BYTES_PER_TIMEOUT_MIN, kept_bytes, stored_bytes * self._timeout_ms / needed_ms)
 
 
-def _take(
-    unsent: deque[tuple[int, ClientRequest]], full_bytes: float, age_ms: int
-) -> tuple[dict[int, ClientRequest], int]:
-    """Remove requests until they fill a batch. Return them by index with their current TTLs, and the bytes written."""
+def _take(unsent: deque[tuple[int, ClientRequest]], free_bytes: float, *, age_ms: int) -> dict[int, ClientRequest]:
+    """Remove requests until they fill a batch. Return them by index, with their current TTLs."""
     batch = {}
-    size = 0
-    while unsent and size < full_bytes:
+    while unsent and free_bytes > 0:
         index, request = unsent.popleft()
         batch[index] = _shorten_ttl(request, age_ms)
-        if isinstance(request, WriteRequest):
-            size += WRITE_BYTES + value_bytes_of(request)
-    return batch, size
+        free_bytes -= _written_bytes(request)
+    return batch
+
+
+def _written_bytes(request: ClientRequest) -> int:
+    return WRITE_BYTES + value_bytes_of(request) if isinstance(request, WriteRequest) else 0
 
 
 def _shorten_ttl(request: ClientRequest, elapsed_ms: int) -> ClientRequest:
