@@ -189,6 +189,7 @@ async def test_a_value_above_the_clusters_limit_fails_only_its_own_command(relay
 @in_event_loop
 async def test_a_full_queue_refuses_commands_and_closing_the_client_fails_the_rest(relay: Relay) -> None:
     async with caller_of(relay) as caller:
+        relay.script = lambda request: None if isinstance(request, Get) else relay.forward(request)
         read = operations("GET k")
         futures = [caller.database.execute(b"", 0, read) for _ in range(QUEUED_MAX + 2)]
         assert [future.done() for future in futures[-2:]] == [False, True]
