@@ -134,11 +134,12 @@ def test_a_forged_proposal_is_detected(sender: str, invariant: str) -> None:
 
 @pytest.mark.slow
 def test_most_ballots_of_the_bundled_workload_travel_in_bundles() -> None:
-    done = LinearizableRun(plan(2, seconds=8))
+    runs = [LinearizableRun(plan(seed, seconds=8)) for seed in (2, 5, 8, 11)]
 
-    assert done.form() and done.work()
+    assert all(each.form() and each.work() for each in runs)
 
-    assert done.observer.ballots["in bundles"] > done.observer.ballots["alone"] > 0
+    ballots = sum((each.observer.ballots for each in runs), Counter())
+    assert ballots["in bundles"] > ballots["alone"] > 0
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections import Counter
 from random import Random
 
 import pytest
@@ -180,7 +181,8 @@ def test_every_kind_of_fault_happens(kind: str) -> None:
 
 @pytest.mark.slow
 def test_most_requests_of_a_run_with_bursts_take_the_shortcuts() -> None:
-    coverage = run_workload(RunPlan(seed=5, nodes=3, seconds=4, faults=())).coverage
+    runs = [run_workload(RunPlan(seed=seed, nodes=3, seconds=4, faults=())) for seed in (2, 5, 8, 11)]
+    coverage = sum((each.coverage for each in runs), Counter())
 
     assert 2 * coverage["bursts, gets and puts in the plain lane"] > coverage["bursts, gets and puts"]
     assert 2 * coverage["bursts, records stored without decoding"] > coverage["bursts, gets and puts"]
