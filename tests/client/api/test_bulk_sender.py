@@ -103,28 +103,19 @@ def test_a_sudden_slowdown_fails_writes_of_only_one_page(late):
     assert [late in send_page() for _ in range(3)] == [True, False, False]
 
 
-def test_a_page_does_not_wait_for_frozen_owners_in_each_batch():
+@pytest.mark.parametrize(
+    ("page", "timeouts"), [([LARGE_PUT] * 16, 5), ([DELETE] * 1_000, 8)], ids=["first batch fails", "some keys fail"]
+)
+def test_a_page_does_not_wait_for_frozen_owners_in_each_batch(page, timeouts):
     def serve(batch):
         waits_ms.append(batch.deadline_ms)
         return [OutcomeUnknown(UNSENT, 2, 1), *[DONE] * (len(batch.requests) - 1)]
 
     waits_ms = []
 
-    run(BulkSender(lambda: sum(waits_ms), DEADLINE_MS).send([LARGE_PUT] * 16), serve)
+    run(BulkSender(lambda: sum(waits_ms), DEADLINE_MS).send(page), serve)
 
-    assert sum(waits_ms) <= 5 * DEADLINE_MS
-
-
-def test_frozen_owners_of_some_keys_cost_a_page_only_one_long_deadline():
-    def serve(batch):
-        waits_ms.append(batch.deadline_ms)
-        return [OutcomeUnknown(UNSENT, 2, 1), *[DONE] * (len(batch.requests) - 1)]
-
-    waits_ms = []
-
-    run(BulkSender(lambda: sum(waits_ms), DEADLINE_MS).send([DELETE] * 1_000), serve)
-
-    assert sum(waits_ms) <= 8 * DEADLINE_MS
+    assert sum(waits_ms) <= timeouts * DEADLINE_MS
 
 
 def test_a_write_that_waits_keeps_its_expiry_time():
