@@ -19,6 +19,14 @@ class Worker:
         self.value = self.sim.time_ms
         return self._wait_ms(self.client.submit_put("k", self.value, bucket="exact"))
 
+    def set_fsync_time(self, fsync_ms):
+        for disk in self.sim.simulation.disks.values():
+            disk.background_sync_ms = fsync_ms
+
+    def write_to_all_nodes(self, fsync_ms):
+        self.set_fsync_time(fsync_ms)
+        self.client.put_many(dict.fromkeys("abcdefgh", 0), bucket="exact")
+
     def gets_ms(self, count, pause_ms=100):
         """Return the latencies of gets, which must return the last value. One round trip takes 2 ms."""
         latencies_ms = []
@@ -79,13 +87,11 @@ def test_a_frozen_witness_delays_one_get():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("puts", "pause_ms"), [(6, 2_000), (0, 60_000)], ids=["sparse", "idle"])
+@pytest.mark.parametrize(("puts", "pause_ms"), [(6, 2_000), (0, 10_000)], ids=["sparse", "idle"])
 def test_an_old_stall_of_all_disks_does_not_delay_failover(puts, pause_ms):
     worker = Worker()
-    for fsync_ms in (500, 0):
-        for disk in worker.sim.simulation.disks.values():
-            disk.background_sync_ms = fsync_ms
-        worker.client.put_many(dict.fromkeys("abcdefgh", 0), bucket="exact")
+    worker.write_to_all_nodes(fsync_ms=500)
+    worker.write_to_all_nodes(fsync_ms=0)
     worker.sim.run(pause_ms)
     for _ in range(puts):
         worker.put_ms()
@@ -94,3 +100,19 @@ def test_an_old_stall_of_all_disks_does_not_delay_failover(puts, pause_ms):
     worker.sim.pause(worker.owners[0])
 
     assert worker.put_ms() <= 100
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pause_ms", [11_000, 61_000])
+def test_the_jitter_of_slow_disks_causes_no_hedge_after_a_pause(pause_ms):
+    worker = Worker()
+    for _ in range(3):
+        worker.write_to_all_nodes(fsync_ms=150)
+
+    for fsync_ms in (100, 150):
+        worker.sim.run(pause_ms)
+        worker.set_fsync_time(fsync_ms)
+        with worker.sim.trace("requests") as messages:
+            worker.put_ms()
+
+        assert sum(each.sender == "client" and each.kind == "Put" for each in messages) == 1
