@@ -69,6 +69,15 @@ class Cluster:
         self.simulation.run(4)
         self.delay_commits([], 0)
 
+    def throttle_first_owner(self):
+        """Pause the first owner briefly, and send requests during and after the pause."""
+        node = self.simulation.nodes[self.first]
+        for change, requests in (node.pause, 5), (node.resume, 2):
+            change()
+            for _ in range(requests):
+                self.simulation.run(15)
+                self.hedge()
+
     def _write(self, key, value=b"v", deadline_ms=5_000, client=b"job....."):
         issued_ms = self.simulation.now("a").wall_ms
         return Mutate(client + request_id()[8:], "", deadline_ms, "exact", key, "put", issued_ms, value=value)
@@ -163,18 +172,18 @@ def test_no_request_waits_for_an_owner_that_another_request_has_found_faulty():
     assert cluster.hedge() < failover_ms
 
 
-@pytest.mark.parametrize(("prompt_ms", "claims"), [(200, 0), (2_000, 1)])
-def test_a_term_returns_only_to_an_owner_that_stays_prompt(prompt_ms, claims):
+@pytest.mark.parametrize(("pauses", "prompt_ms", "forwards"), [(1, 200, 1), (5, 200, 0), (10, 1_000, 1)])
+def test_requests_return_only_to_an_owner_that_stays_prompt(pauses, prompt_ms, forwards):
     cluster = Cluster()
-    assert claims_after_a_long_turn(cluster) > 0
-    cluster.simulation.run(100)
-    cluster.hedge()
-    before = cluster.claims
+    for _ in range(pauses):
+        cluster.throttle_first_owner()
+    counters = cluster.simulation.nodes[cluster.second].node.counters
+    before = counters["requests.forwarded"]
 
     cluster.simulation.run(prompt_ms)
     cluster.hedge()
 
-    assert cluster.claims - before == claims
+    assert counters["requests.forwarded"] - before == forwards
 
 
 def test_a_large_value_does_not_keep_requests_at_an_owner_that_is_always_slow():
