@@ -172,18 +172,32 @@ def test_no_request_waits_for_an_owner_that_another_request_has_found_faulty():
     assert cluster.hedge() < failover_ms
 
 
-@pytest.mark.parametrize(("pauses", "prompt_ms", "forwards"), [(1, 200, 1), (5, 200, 0), (10, 1_000, 1)])
-def test_requests_return_only_to_an_owner_that_stays_prompt(pauses, prompt_ms, forwards):
+def test_a_term_returns_soon_after_one_short_lag():
     cluster = Cluster()
-    for _ in range(pauses):
+    assert claims_after_a_long_turn(cluster) > 0
+    cluster.simulation.run(100)
+    cluster.hedge()
+    cluster.simulation.run(200)
+    cluster.hedge()
+    before = cluster.claims
+
+    cluster.simulation.run(2_000)
+    cluster.hedge()
+
+    assert cluster.claims == before
+
+
+@pytest.mark.parametrize(("prompt_ms", "claims"), [(200, 0), (1_000, 1)])
+def test_a_term_returns_to_a_throttled_owner_only_if_it_stays_prompt(prompt_ms, claims):
+    cluster = Cluster()
+    for _ in range(5):
         cluster.throttle_first_owner()
-    counters = cluster.simulation.nodes[cluster.second].node.counters
-    before = counters["requests.forwarded"]
+    before = cluster.claims
 
     cluster.simulation.run(prompt_ms)
     cluster.hedge()
 
-    assert counters["requests.forwarded"] - before == forwards
+    assert cluster.claims - before == claims
 
 
 def test_a_large_value_does_not_keep_requests_at_an_owner_that_is_always_slow():
