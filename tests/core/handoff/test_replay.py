@@ -439,6 +439,21 @@ def test_hints_for_a_removed_member_do_not_bypass_the_limit_of_an_owner_that_is_
     assert {target: each.count for target, each in node.node.replica.hints.backlogs.items()} == {"a": 2}
 
 
+@pytest.mark.parametrize("down", "ac")
+def test_an_heir_that_drains_its_backlog_does_not_lift_the_limit_of_one_that_is_down(down):
+    layout = layout_owned_by(*["abc"] * 15, "cde", number=1)
+    node = LoneNode(view("e", "acd", layout=layout, down=down), limits=NodeLimits(hint_count_max=1))
+    (alive,) = set("ac") - {down}
+
+    for number in range(10):
+        node.receive(alive, StoreHint(number, 1000, 1, 0, node.key(b"%d" % number), RECORD, ("b",)))
+        node.monotonic_ms += RETRY_MS
+        for target, message in sent(node.step(Tick()), ReplayHint):
+            node.receive(target, ReplicaStored(message.request))
+
+    assert {target: each.count for target, each in node.node.replica.hints.backlogs.items()} == {down: 1}
+
+
 def test_full_backlogs_whose_targets_have_swapped_partitions_reach_every_new_owner():
     owners = ["bcd", "acd", "abd", "abc"]  # Partition 0 has moved away from a, partition 1 from b, and so on.
     before = layout_owned_by(*(owners[1:] + owners[:1]) * 3, *["cde"] * 4, number=1)

@@ -170,7 +170,7 @@ class Handoff(Service):
             if owner != self._placement.me:
                 self._hints.add(owner, key, size)
             if before not in self._placement.members and self._hints.is_full(owner):
-                self._hints.full_heirs[before] = owner
+                self._hints.full_heirs.setdefault(before, set()).add(owner)
         self._hints.remove(before, key)
         return True
 

@@ -37,8 +37,8 @@ class Hints:
         self._timer = timer
         self.additions = Counter[int]()  # Calls of `add` by partition in this process, used to detect changed records.
         self.backlogs: dict[NodeId, HintBacklog] = {}
-        # A removed member's hints pass to other owners, so its backlog never fills. Such a full owner limits it too.
-        self.full_heirs: dict[NodeId, NodeId] = {}
+        # A removed member's hints pass to other owners, so its backlog never fills. Each full heir limits it too.
+        self.full_heirs: dict[NodeId, set[NodeId]] = {}
         for key, size in store.scan(KEY, KEY + b"\xff"):
             target = key[len(KEY) + 1 : len(KEY) + 1 + key[len(KEY)]].decode()
             self._count(target, 1, int.from_bytes(size, "big"))
@@ -48,7 +48,7 @@ class Hints:
 
         The last accepted record may exceed the byte limit.
         """
-        if not self.is_full(target) and not self.is_full(self.full_heirs.get(target, target)):
+        if not self.is_full(target) and not any(map(self.is_full, self.full_heirs.get(target, ()))):
             return True
         return self._store.get(_entry(target, key)) is not None
 
