@@ -175,6 +175,7 @@ def test_no_request_waits_for_an_owner_that_another_request_has_found_faulty():
 def test_a_term_returns_soon_after_one_short_lag():
     cluster = Cluster()
     assert claims_after_a_long_turn(cluster) > 0
+    after_takeover = cluster.claims
     cluster.simulation.run(100)
     cluster.hedge()
     cluster.simulation.run(200)
@@ -184,7 +185,7 @@ def test_a_term_returns_soon_after_one_short_lag():
     cluster.simulation.run(2_000)
     cluster.hedge()
 
-    assert cluster.claims == before
+    assert cluster.claims == before > after_takeover
 
 
 @pytest.mark.parametrize(("prompt_ms", "claims"), [(200, 0), (1_000, 1)])

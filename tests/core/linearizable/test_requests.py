@@ -124,7 +124,7 @@ def test_a_first_owner_that_only_answers_pings_is_bypassed_after_half_of_the_dea
     assert owners.run(write, "bc").result == 1
 
 
-def test_a_lagging_owner_is_used_again_a_second_after_it_answers_a_ping_although_earlier_pings_were_lost():
+def test_a_lagging_owner_is_used_again_within_a_second_although_earlier_pings_were_lost():
     owners = Owners()
     bypassing = owners.put("b", b"x", attempt=1)
     wait(owners, 150, "bc")
