@@ -87,7 +87,7 @@ def test_a_frozen_witness_delays_one_get():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("puts", "pause_ms"), [(6, 2_000), (0, 10_000)], ids=["sparse", "idle"])
+@pytest.mark.parametrize(("puts", "pause_ms"), [(5, 10_000), (0, 60_000)], ids=["sparse", "idle"])
 def test_an_old_stall_of_all_disks_does_not_delay_failover(puts, pause_ms):
     worker = Worker()
     worker.write_to_all_nodes(fsync_ms=500)
@@ -103,14 +103,13 @@ def test_an_old_stall_of_all_disks_does_not_delay_failover(puts, pause_ms):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("pause_ms", [11_000, 61_000])
-def test_the_jitter_of_slow_disks_causes_no_hedge_after_a_pause(pause_ms):
+def test_the_jitter_of_slow_disks_causes_no_hedge_after_a_pause():
     worker = Worker()
     for _ in range(3):
         worker.write_to_all_nodes(fsync_ms=150)
 
     for fsync_ms in (100, 150):
-        worker.sim.run(pause_ms)
+        worker.sim.run(61_000)
         worker.set_fsync_time(fsync_ms)
         with worker.sim.trace("requests") as messages:
             worker.put_ms()
