@@ -77,7 +77,7 @@ STORED_FIELDS = {
     Sibling: "dot time expires_ms tombstone content_type value request gone",
     partitions.SavedPartition: (
         "round state reason transfers quarantined_to told_round taken_under left_over unproven "
-        "loss_at_ms is_unshared emptied_at_ms"
+        "loss_at_ms is_unshared emptied_at_ms prior_loss_at_ms"
     ),
     relocation._SavedGrouping: "grouped unchecked",
     partitions.Transfer: "after sure whole taken durable",
