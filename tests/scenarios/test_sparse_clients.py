@@ -23,9 +23,9 @@ class Worker:
         for disk in self.sim.simulation.disks.values():
             disk.background_sync_ms = fsync_ms
 
-    def write_to_all_nodes(self, fsync_ms):
+    def write_to_all_nodes(self, fsync_ms, keys="abcdefgh"):
         self.set_fsync_time(fsync_ms)
-        self.client.put_many(dict.fromkeys("abcdefgh", 0), bucket="exact")
+        self.client.put_many(dict.fromkeys(keys, 0), bucket="exact")
 
     def gets_ms(self, count, pause_ms=100):
         """Return the latencies of gets, which must return the last value. One round trip takes 2 ms."""
@@ -53,6 +53,20 @@ def test_a_get_takes_one_round_trip_while_an_owner_is_down(position):
     worker.put_ms()
 
     assert worker.gets_ms(3) == [2] * 3
+
+
+def test_a_put_causes_no_ping_while_the_first_owner_is_down():
+    worker = Worker()
+    worker.sim.kill(worker.owners[0])
+    worker.sim.wait_until_down(worker.owners[0])
+    worker.put_ms()
+
+    with worker.sim.trace() as messages:
+        for _ in range(10):
+            worker.sim.run(20)
+            worker.put_ms()
+
+    assert sum(each.kind == "Ping" for each in messages) < 5  # The periodic ones remain.
 
 
 @pytest.mark.slow
@@ -96,6 +110,19 @@ def test_an_old_stall_of_all_disks_does_not_delay_failover(puts, pause_ms):
     for _ in range(puts):
         worker.put_ms()
         worker.sim.run(pause_ms)
+
+    worker.sim.pause(worker.owners[0])
+
+    assert worker.put_ms() <= 100
+
+
+@pytest.mark.slow
+def test_a_stall_expires_although_it_delayed_a_whole_batch_and_no_call_followed():
+    worker = Worker()
+    worker.write_to_all_nodes(fsync_ms=0)
+    worker.write_to_all_nodes(fsync_ms=400, keys=map(str, range(32)))
+    worker.set_fsync_time(0)
+    worker.sim.run(61_000)
 
     worker.sim.pause(worker.owners[0])
 

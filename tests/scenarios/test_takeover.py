@@ -15,14 +15,14 @@ KEYS = [b"%d" % number for number in range(400)]
 
 
 class Cluster:
-    """Three nodes that hold their terms. `first`, `second` and `third` are the owners of `keys`, in order."""
+    """Nodes that hold their terms. `first`, `second` and `third` are the owners of `keys`, in order."""
 
-    def __init__(self):
-        simulation = self.simulation = Simulation(0, n=3, partitions=PARTITIONS, min_members=3)
+    def __init__(self, names="abc"):
+        simulation = self.simulation = Simulation(0, n=3, partitions=PARTITIONS, min_members=len(names))
         simulation.buckets = (ClusterBucket(Bucket("exact"), "linearizable", state="creating"),)
         simulation.start("a")
-        simulation.start("b", "a")
-        simulation.start("c", "a")
+        for name in names[1:]:
+            simulation.start(name, "a")
         nodes = simulation.nodes.values()
         simulation.run_until(lambda: all(node.view and node.view.layout.has_linearizable("active") for node in nodes))
         simulation.run_until(lambda: not any(all_vote(simulation)))
@@ -105,6 +105,15 @@ def idle_failover_ms():
 def test_a_delay_that_the_work_explains_causes_no_claim(work):
     cluster = Cluster()
     work(cluster)
+
+    assert claims_after_a_long_turn(cluster) == 0
+
+
+@pytest.mark.slow
+def test_a_batch_that_a_non_owner_forwards_explains_a_delay():
+    cluster = Cluster("abcd")
+    (non_owner,) = set("abcd") - {cluster.first, cluster.second, cluster.third}
+    cluster.load_all_owners(via=non_owner)
 
     assert claims_after_a_long_turn(cluster) == 0
 
