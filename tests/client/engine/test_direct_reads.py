@@ -101,6 +101,17 @@ def test_a_late_witness_is_abandoned(hedge_ms, deadline_ms, wait_ms):
     assert is_ordinary(read.core)
 
 
+def test_a_witness_is_not_late_because_it_is_farther_than_the_primary():
+    core = new_core()
+    for address, distance_ms in (A, 60), (B, 90), (C, 90):
+        core._routes.at(address).on_round_trip(distance_ms)
+    read = Read(core, LINEARIZABLE_GET)
+    read.primary_votes(at_ms=60)
+
+    assert core.step(Tick(), 90) == []
+    assert read.witness_votes() == read.completed
+
+
 @pytest.mark.parametrize("get", [GET, LINEARIZABLE_GET], ids=["ordinary", "linearizable"])
 def test_misses_suspend_direct_reads_only_while_most_gets_miss(get):
     core = new_core()
