@@ -197,6 +197,21 @@ def test_a_term_returns_soon_after_one_short_lag():
     assert cluster.claims == before > after_takeover
 
 
+@pytest.mark.slow
+def test_the_time_between_short_lags_does_not_count_as_a_fault():
+    cluster = Cluster()
+    for _ in range(3):
+        cluster.simulation.run(600)
+        cluster.throttle_first_owner()
+    counters = cluster.simulation.nodes[cluster.second].node.counters
+    before = counters["requests.forwarded"]
+
+    cluster.simulation.run(300)
+    cluster.hedge()
+
+    assert counters["requests.forwarded"] == before + 1
+
+
 @pytest.mark.parametrize(("prompt_ms", "claims"), [(200, 0), (1_000, 1)])
 def test_a_term_returns_to_a_throttled_owner_only_if_it_stays_prompt(prompt_ms, claims):
     cluster = Cluster()
