@@ -758,6 +758,22 @@ def test_a_node_that_waits_for_the_quorum_of_a_probe_is_silent_only_if_it_also_i
     assert [node.has_ignored_probe(now_ms) for now_ms in (1_849, 1_850)] == [False, True]
 
 
+def test_a_client_leaves_a_slow_node_although_the_other_was_once_overtaken():
+    world = World(addresses=(A, B)).warm_up()
+    world.nodes[A].quorum_ms = 200
+    world.load(for_ms=500)
+    world.nodes[B].quorum_ms = 400
+    world.submit()
+    world.run(500)
+    assert world.core._routes.at(B).quorum_probe
+    world.nodes[B].quorum_ms = 1
+    world.load(for_ms=500)
+
+    world.reset().load(for_ms=1_000)
+
+    assert set(world.targets()) == {B}
+
+
 def test_an_overtaken_node_that_falls_silent_receives_no_call():
     world = World().warm_up()
     world.nodes[A].quorum_ms = 400

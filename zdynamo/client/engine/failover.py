@@ -186,8 +186,11 @@ class Failover:
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
-        """Avoid the nodes at which a call stalled before it went to `link`, which has completed it."""
-        self._avoid(takewhile(lambda stalled: stalled is not link, call.stalled_at), call, now_ms)
+        """Prefer `link`, which has completed a call, to the nodes at which that call had stalled before."""
+        overtaken = list(takewhile(lambda stalled: stalled is not link, call.stalled_at))
+        if overtaken:  # Otherwise all owners could be overtaken, and a slow one would get its calls back.
+            link.quorum_probe = None
+        self._avoid(overtaken, call, now_ms)
 
     def _avoid(self, links: Iterable[Link], call: Call[Any], now_ms: int) -> None:
         if probe := self._routes.quorum_probe(call.request):
