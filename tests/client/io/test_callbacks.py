@@ -108,9 +108,10 @@ PROGRAMS = {
 def test_all_callbacks_of_completed_calls_finish(node, ending):
     command = [sys.executable, "-c", PROGRAMS[ending], node.address]
 
-    output = subprocess.check_output(command, stderr=subprocess.STDOUT)
+    process = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    assert output == b"." * 110
+    assert process.returncode == 0, process.stderr
+    assert (process.stdout, process.stderr) == ("." * 110, "")
 
 
 NEVER_ENDS = """
