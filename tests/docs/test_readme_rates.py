@@ -63,7 +63,7 @@ def pauses_ms():
 def performance_table():
     comparison = saved_result("peers")
     etcd = f"etcd {comparison.versions[peers.ETCD]}, linearizable"
-    yield ["Requests/s", "zdynamo", "zdynamo, linearizable", etcd, "Redis"]
+    yield ["Requests/s", "zdynamo, ordinary", "zdynamo, linearizable", etcd, "Redis"]
     for title, label in WORKLOADS.items():
         linearizable = label.replace(":", "+linearizable:")
         rows = [
