@@ -30,6 +30,7 @@ from fault_tests.experiment.levelling import DESCRIPTORS, DISK, INFO_LOG, MEMORY
 from fault_tests.experiment.plan import Plan, PlanError
 from fault_tests.experiment.verdict import judge, show
 from fault_tests.workloads.watch_workers import View
+from harness.background import background_thread
 
 from zdynamo.client import Value
 from zdynamo.simulation.checks.linearizability import Operation
@@ -319,6 +320,11 @@ def soak(resource: str, per_minute: float, *, minutes: int = 30, pid: int = 1) -
 def test_cyclic_resource_use_passes_and_steady_growth_fails(resource: str, per_minute: float) -> None:
     assert judge(soak(resource, 0)).promises["levels-off"] == 0
     assert broken(*soak(resource, per_minute)) == {"levels-off"}
+
+
+def test_a_sampler_that_fails_also_fails_its_run(tmp_path: Path) -> None:
+    with pytest.raises(FileNotFoundError), background_thread(lambda stop: (tmp_path / "removed").stat()):
+        pass
 
 
 def test_disk_use_separates_the_logs_from_the_data_and_omits_saved_trees(tmp_path: Path) -> None:

@@ -28,12 +28,25 @@ def _run_child(target: Callable[..., object], *arguments: object) -> None:
 
 @contextmanager
 def background_thread(target: Callable[..., object], *arguments: object) -> Iterator[None]:
-    """Run `target(stop, *arguments)` in a thread. On exit, set the event `stop` and wait for the thread."""
+    """Run `target(stop, *arguments)` in a thread. On exit, set the event `stop` and wait for the thread.
+
+    An exception that ended the thread is raised after the block, so that a run cannot pass without the thread's work.
+    """
     stop = Event()
-    thread = Thread(target=target, args=(stop, *arguments), daemon=True)
+    failures: list[Exception] = []
+
+    def run() -> None:
+        try:
+            target(stop, *arguments)
+        except Exception as error:
+            failures.append(error)
+
+    thread = Thread(target=run, daemon=True)
     thread.start()
     try:
         yield
     finally:
         stop.set()
         thread.join()
+    if failures:
+        raise failures[0]

@@ -5,6 +5,7 @@ the soak may exceed the earlier peak only by a tolerance. A restart resets a pro
 spared node are judged, and the data directories of all nodes.
 """
 
+import os
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -94,7 +95,8 @@ def memory_use(process: psutil.Process) -> float:
 def disk_use(data: Path) -> dict[str, float]:
     """Return the size in MiB of each part of a data directory."""
     sizes = {DISK: 0, WAL: 0, INFO_LOG: 0}
-    for path in data.rglob("*"):
+    # Unlike `rglob`, `os.walk` skips a directory that the node removes meanwhile.
+    for path in (Path(folder, name) for folder, _, names in os.walk(data) for name in names):
         if DAMAGED_STORE in path.parts:  # The fault that causes this copy also waits for its removal.
             continue
         if path.stem == summary.FILE:  # The saved Merkle trees exist only from a clean stop to the next start.
