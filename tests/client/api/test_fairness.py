@@ -172,6 +172,26 @@ def test_the_waiters_of_one_client_take_their_turns_in_order_without_idle_time_o
     assert clients.requests <= 301 * 4 and not turns.queues
 
 
+def test_the_waiters_of_one_client_make_no_reservations_against_each_other():
+    clients, turns = Clients(round_trip_ms=60), Turns()
+    for _ in range(4):
+        clients.start(clients.loop(50, turns=turns))
+    clients.advance(5_000)
+
+    assert clients.run(clients.turn(0, turns)) < 5 * 250  # A turn takes 50 ms, a read and two writes.
+
+
+def test_a_burst_of_waiters_is_ranked_by_its_arrival_beside_the_queue_of_another_client():
+    clients, busy, burst = Clients(), Turns(), Turns()
+    for _ in range(20):
+        clients.start(clients.loop(300, turns=busy))
+    clients.advance(10_000)
+    for _ in range(9):
+        clients.start(clients.turn(300, burst))
+
+    assert clients.run(clients.turn(0, burst)) < 30 * 400  # One turn for each earlier waiter.
+
+
 def test_a_client_gets_a_turn_although_300_tasks_of_another_keep_taking_the_lock():
     clients, turns = Clients(), Turns()
     for _ in range(300):

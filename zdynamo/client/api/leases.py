@@ -280,8 +280,9 @@ class LockRequests:
         waiter = acquisition.waiter
         self._last_held = None
         if not expects_free and (token := (yield from self._read_token())):
-            acquisition.place.queue.token = token
-            yield from waiter.on_held(token)
+            queue = acquisition.place.queue
+            queue.on_token(token)
+            yield from waiter.on_held(token, is_own=token in queue.own_tokens)
             return None
         has_waited = not expects_free or math.isfinite(waiter.ticket)
         if (has_waited or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):

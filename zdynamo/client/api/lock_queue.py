@@ -26,8 +26,15 @@ class LockQueue(Struct):
     own_tokens: tuple[int, ...] = (0,)  # Those of this queue's last turns.
     is_lock_taken: bool = False  # An attempt has found or left the lock taken since this client last released it.
 
-    def on_acquire(self, token: int) -> None:
+    def on_token(self, token: int) -> None:
+        """Note the holder's token. The first one also ranks the waiters that arrived before it was known."""
+        if math.isinf(self.token):
+            for place in self.places:
+                place.token_at_arrival = token
         self.token = token
+
+    def on_acquire(self, token: int) -> None:
+        self.on_token(token)
         self.own_tokens = (*self.own_tokens, token)[-TURNS_AHEAD_MAX:]
 
     def on_release(self) -> None:
