@@ -181,6 +181,16 @@ def test_the_waiters_of_one_client_make_no_reservations_against_each_other():
     assert clients.run(clients.turn(0, turns)) < 5 * 250  # A turn takes 50 ms, a read and two writes.
 
 
+def test_queued_waiters_keep_their_priority_over_a_worker_that_takes_the_lock_in_a_loop():
+    clients, turns = Clients(round_trip_ms=20), Turns()
+    for shared in [turns] * 3 + [None]:
+        clients.start(clients.loop(50, turns=shared))
+
+    waits_ms = [clients.run(clients.turn(50, turns)) for _ in range(40)]
+
+    assert max(waits_ms) < 2_000
+
+
 def test_a_burst_of_waiters_is_ranked_by_its_arrival_beside_the_queue_of_another_client():
     clients, busy, burst = Clients(), Turns(), Turns()
     for _ in range(20):

@@ -59,10 +59,10 @@ class Waiter:
         self._delay_ms = 2 * delay_ms
         return max(POLL_MS, delay_ms * (1 + self._jitter()) / 2)
 
-    def on_held(self, token: int, *, is_own: bool = False) -> Steps:
+    def on_held(self, token: int, *, has_rival: bool = True) -> Steps:
         """Note the current holder, and make or refresh a reservation if another client has overtaken this one."""
         self.is_deferring, self.ticket = False, min(self.ticket, token)
-        if token > self.ticket and not is_own and self._now_ms() >= self._reserve_at_ms:
+        if has_rival and token > self.ticket and self._now_ms() >= self._reserve_at_ms:
             yield from self._reserve()
         if self._version and token != self._holder:  # The turns may be short, so the next can end soon.
             self._delay_ms = POLL_MS

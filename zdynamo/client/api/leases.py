@@ -282,7 +282,7 @@ class LockRequests:
         if not expects_free and (token := (yield from self._read_token())):
             queue = acquisition.place.queue
             queue.on_token(token)
-            yield from waiter.on_held(token, is_own=token in queue.own_tokens)
+            yield from waiter.on_held(token, has_rival=queue.has_rival)
             return None
         has_waited = not expects_free or math.isfinite(waiter.ticket)
         if (has_waited or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):

@@ -24,18 +24,26 @@ class LockQueue(Struct):
     stalls_at_ms: int = 0
     token: float = math.inf  # The latest that a waiter has read or received.
     own_tokens: tuple[int, ...] = (0,)  # Those of this queue's last turns.
+    rival_token: int = -1  # Of the latest turn that another client began while this queue waited.
     is_lock_taken: bool = False  # An attempt has found or left the lock taken since this client last released it.
+
+    @property
+    def has_rival(self) -> bool:
+        """True if another client has overtaken the queue during its last turns. Otherwise it needs no reservations."""
+        return self.rival_token >= self.own_tokens[0]
 
     def on_token(self, token: int) -> None:
         """Note the holder's token. The first one also ranks the waiters that arrived before it was known."""
         if math.isinf(self.token):
-            for place in self.places:
+            for place in self.places[:]:
                 place.token_at_arrival = token
+        elif token not in (self.token, *self.own_tokens):
+            self.rival_token = token
         self.token = token
 
     def on_acquire(self, token: int) -> None:
-        self.on_token(token)
         self.own_tokens = (*self.own_tokens, token)[-TURNS_AHEAD_MAX:]
+        self.on_token(token)
 
     def on_release(self) -> None:
         self.is_lock_taken = False
