@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow  # The tools need packages that `make test` does n
 
 README = Path(__file__).parents[2] / "README.md"
 WEB_SETUPS = {
-    "zdynamo 0.10": web_sessions.OURS,
+    "zdynamo": web_sessions.OURS,
     "Redis, 1 s failure timeout": web_sessions.WAITING,
     "Redis, 200 ms failure timeout": web_sessions.SHORT_TIMEOUT,
 }
@@ -43,12 +43,11 @@ def table_under(heading):
 
 def web_table():
     runs = saved_result("web").runs
-    yield ["Store", "Median page, ms", "Slowest page, ms"]
+    yield ["Store", "Healthy: median, ms", "Faults: median, ms", "Slowest page, ms"]
     for title, setup in WEB_SETUPS.items():
-        totals = [run.total for run in runs[setup]]
-        median_ms = median(total.p50_ms for total in totals)
-        slowest_ms = max(total.max_ms for total in totals)
-        yield [title, format_figure(median_ms), format_figure(slowest_ms)]
+        medians_ms = [median(run.phases[name].p50_ms for run in runs[setup]) for name in ("healthy", "faults")]
+        slowest_ms = max(run.total.max_ms for run in runs[setup])
+        yield [title, *map(format_figure, [*medians_ms, slowest_ms])]
 
 
 def prose():
@@ -77,6 +76,16 @@ def performance_table():
 
 def test_the_web_figures_equal_the_saved_results():
     assert table_under("Keep users logged in") == list(web_table())
+
+
+def test_the_cpu_use_and_the_missed_target_follow_from_the_saved_results():
+    runs = saved_result("web").runs
+    ours, *others = (median(run.phases["faults"].cores for run in runs[setup]) for setup in WEB_SETUPS.values())
+    target_ms = web_sessions.DEFAULTS.p999_ms
+
+    assert f"zdynamo used twice the CPU time, and missed its p99.9 target of {target_ms:g} ms" in prose()
+    assert {round(ours / cores) for cores in others} == {2}
+    assert any(run.phases["faults"].p999_ms >= target_ms for run in runs[web_sessions.OURS])
 
 
 def test_the_saved_results_have_no_failed_page_and_no_lost_login_or_save():

@@ -31,7 +31,7 @@ class Phase(Struct, kw_only=True):
 class Run(Verdict, kw_only=True):
     """The verdict on all pages, including those of the warm-up, and the figures of the measured phases."""
 
-    phases: dict[str, Phase] = {}  # "healthy" and "faults". Results that release 0.10 saved have neither.
+    phases: dict[str, Phase]  # "healthy" and "faults".
 
 
 def measure_phases(

@@ -78,8 +78,8 @@ class Comparison(CheckedResult, kw_only=True):
     rate: int
     seconds: float
     rounds: int
-    warm_up_seconds: float = 0.0  # Zero in the results that release 0.10 saved.
-    healthy_seconds: float = 0.0
+    warm_up_seconds: float
+    healthy_seconds: float
 
     def tabulate_counts(self) -> Iterator[list[str]]:
         """Yield a header, and the sums of each setup that completed a run."""

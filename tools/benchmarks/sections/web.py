@@ -15,9 +15,6 @@ PHASES = """Each store is measured for {result.healthy_seconds:g} s while health
 recoveries. A warm-up of {result.warm_up_seconds:g} s comes first, and adds only to the counts. zdynamo begins to reap
 deleted sessions after a minute. All workers start before the load, and no gateway runs. Busy cores include the web
 server and the users."""
-WITHOUT_PHASES = """**These figures are from the benchmark of release 0.10, which treats the stores unequally.** It has
-no warm-up, restarts zdynamo's unused gateways, and starts a web worker during each fault, for which only Redis leaves
-enough CPU time. In zdynamo's favour, it ends before deleted sessions are reaped."""
 SLOW_ROUNDS = "In {slow} of {rounds} rounds, zdynamo's p99.9 exceeded the {limit:g} ms that the fault tests allow."
 RACES = """Half of the logouts race a save. **Django, not Redis, undoes the raced logouts:** its `cache`
 session engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
@@ -43,7 +40,9 @@ def render(result: Comparison) -> Iterator[str]:
     header, *rows = result.tabulate_counts()
     yield format_table(header, rows)
     yield RACES
-    yield from _describe_medians(result)
+    yield PHASES.format(result=result)
+    header, *rows = result.tabulate_phases()
+    yield format_table(header, rows)
     header, *rows = result.tabulate_slowest()
     yield format_table(header, rows)
     if result.default_timeout:
@@ -59,20 +58,9 @@ def render(result: Comparison) -> Iterator[str]:
     yield REDIS_RESTART
 
 
-def _describe_medians(result: Comparison) -> Iterator[str]:
-    if not result.warm_up_seconds:
-        yield WITHOUT_PHASES
-        medians = [[setup, format_figure([run.total.p50_ms for run in runs])] for setup, runs in result.runs.items()]
-        yield format_table(["Sessions on", "Median page, ms"], medians)
-        return
-    yield PHASES.format(result=result)
-    header, *rows = result.tabulate_phases()
-    yield format_table(header, rows)
-
-
 def _describe_shortfalls(result: Comparison) -> Iterator[str]:
     for setup, runs in result.runs.items():
         if missing := result.rounds - len(runs):
             yield f'"{setup}" lacks {missing} of the rounds, because a server failed to start or recover.'
-    if slow := sum(run.phases.get("faults", run.total).p999_ms >= DEFAULTS.p999_ms for run in result.runs[OURS]):
+    if slow := sum(run.phases["faults"].p999_ms >= DEFAULTS.p999_ms for run in result.runs[OURS]):
         yield SLOW_ROUNDS.format(slow=slow, rounds=result.rounds, limit=DEFAULTS.p999_ms)
