@@ -1,10 +1,10 @@
 """Calls leave no reference cycles. Collecting those of refused calls would keep an overloaded client overloaded."""
 
 import asyncio
-import gc
 import weakref
 
 import pytest
+from support.garbage import without_cycle_collection
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import AsyncClient, Client, errors
@@ -23,16 +23,14 @@ CALLS = {
 
 
 @pytest.fixture
-def address(request):
+def address():
     """The address of a node that refuses gets and puts. The garbage collector is disabled."""
     cluster = ScriptedCluster()
 
     def refuse(request):
         return Refused(request.request, "no") if isinstance(request, Get | Put) else cluster.answer(request)
 
-    request.addfinalizer(gc.enable)
-    gc.disable()
-    with ScriptedNode(cluster, refuse) as node:
+    with without_cycle_collection(), ScriptedNode(cluster, refuse) as node:
         yield node.address
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import wait_until
 from support.deadlines import SETUP_MS
+from support.garbage import without_cycle_collection
 
 import zdynamo
 from zdynamo.errors import LockLost
@@ -49,7 +50,8 @@ class Interrupter:
 
         sys.settrace(on_call)
         try:
-            yield
+            with without_cycle_collection():
+                yield
         except TimeLimit as error:
             self.errors.append(error)
         finally:

@@ -7,6 +7,7 @@ import pytest
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 from support import nodes
+from support.garbage import without_cycle_collection
 from support.nodes import LoneNode, request_id, responses, sent, view
 
 from zdynamo.core.coordinator.convergent import ACTORS_WARN, RETRIED_MAX
@@ -367,11 +368,12 @@ def lines_run(work: Callable[[], object]) -> int:
         lines.append(event)
         return trace
 
-    sys.settrace(trace)
-    try:
-        work()
-    finally:
-        sys.settrace(previous)
+    with without_cycle_collection():
+        sys.settrace(trace)
+        try:
+            work()
+        finally:
+            sys.settrace(previous)
     return lines.count("line")
 
 

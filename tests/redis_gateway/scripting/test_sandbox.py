@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from lupa.lua51 import LuaRuntime
+from support.garbage import without_cycle_collection
 from support.redis_transcripts import notation_of
 
 from zdynamo.redis.commands import Entry
@@ -89,13 +90,10 @@ def test_scripts_share_nothing():
 
 def test_a_runtime_is_freed_without_the_cycle_collector():
     gc.collect()
-    gc.disable()
-    try:
+    with without_cycle_collection():
         for source in (WRITE + "return {{1}}", "error('x')", "redis.call('GET', 'other')", "redis.call('NOSUCH')"):
             run(source)
         assert not [each for each in gc.get_objects() if type(each) is LuaRuntime]
-    finally:
-        gc.enable()
 
 
 def test_the_state_is_the_same_object_unless_the_script_wrote():
