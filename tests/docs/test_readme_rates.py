@@ -83,8 +83,8 @@ def test_the_cpu_use_and_the_missed_target_follow_from_the_saved_results():
     ours, *others = (median(run.phases["faults"].cores for run in runs[setup]) for setup in WEB_SETUPS.values())
     target_ms = web_sessions.DEFAULTS.p999_ms
 
-    assert f"zdynamo used twice the CPU time, and missed its p99.9 target of {target_ms:g} ms" in prose()
-    assert {round(ours / cores) for cores in others} == {2}
+    assert f"zdynamo used over twice the CPU time, and missed its p99.9 target of {target_ms:g} ms" in prose()
+    assert all(2 < ours / cores < 2.5 for cores in others)
     assert any(run.phases["faults"].p999_ms >= target_ms for run in runs[web_sessions.OURS])
 
 
