@@ -1042,6 +1042,19 @@ def test_a_fallback_ignores_a_higher_round_from_outside_the_layout() -> None:
     assert node.node.replica.partitions.recovering == []
 
 
+@pytest.mark.parametrize("has_records", [True, False])
+def test_a_node_outside_the_layout_adopts_a_higher_round_only_to_quarantine_its_records(has_records):
+    node = LoneNode(view(others="bcd", layout="bcd"))
+    key = node.key(b"k")
+    partition = node.node.replica.partitions.of(key)
+    if has_records:
+        node.node.replica.restore(key, bytes(8) + record(b"v"))
+
+    node.receive("b", FetchPartition(1, partition.number, b"", 1000, 5, node.view.layout.number))
+
+    assert (partition.round, partition.is_stale) == ((5, True) if has_records else (0, False))
+
+
 # Rebalancing
 
 

@@ -54,6 +54,12 @@ def is_in_layout(sim, name, *, seen_by):
     return placement_of(sim, name).me in placement_of(sim, seen_by).layout_members
 
 
+def roll_back_join(sim):
+    for name in NEW:
+        sim.simulation.disks[name].store.disk_space = "little"
+    sim.run_until(lambda: not any(is_in_layout(sim, name, seen_by="a") for name in NEW))
+
+
 def cut_off(sim):
     sim.split(NEW, set(sim.names) - set(NEW))
     sim.run(5_000)
@@ -109,9 +115,7 @@ def test_puts_are_refused_until_an_owner_has_reported_the_rounds():
 def test_puts_survive_during_a_join_that_follows_a_rollback():
     sim = with_waiting_nodes(3)
     admit(sim, withheld=[PartitionPage])
-    for name in NEW:
-        sim.simulation.disks[name].store.disk_space = "little"
-    sim.run_until(lambda: not any(is_in_layout(sim, name, seen_by="a") for name in NEW))
+    roll_back_join(sim)
     reap(sim)
     for name in NEW:
         sim.kill(name)
@@ -122,6 +126,44 @@ def test_puts_survive_during_a_join_that_follows_a_rollback():
 
     assert placement_of(sim, "x").step == "taking"
     assert put_and_restart(sim) == KEYS
+
+
+@pytest.mark.parametrize("snapshot", [False, True], ids=["backup", "snapshot"])
+def test_a_copy_from_a_rolled_back_join_joins_and_revives_no_deleted_key(snapshot):
+    sim = with_waiting_nodes(3)
+    admit(sim, withheld=[PartitionPage])
+    sim.client().put_many(dict.fromkeys(KEYS + DELETED, "old"))
+    copy = sim.simulation.disks["x"].copy(snapshot=snapshot)
+    roll_back_join(sim)
+    sim.kill("x")
+    sim.start("x")  # Peers recognize only a snapshot from before the last start.
+    reap(sim)
+    sim.simulation.withheld = frozenset()
+
+    sim.simulation.revert_disk("x", copy)
+    sim.start("x")
+
+    sim.run_until(lambda: placement_of(sim, "x").read_here and placement_of(sim, "x").step == "rest", 120_000)
+    found = sim.client().get_many(KEYS + DELETED, r=3)
+    assert [key for key in found if found[key].exists] == KEYS
+
+
+def test_a_node_that_served_gets_while_it_waited_does_not_make_restored_owners_look_stale():
+    sim = with_waiting_nodes(3)
+    sim.client().put_many(dict.fromkeys(KEYS, "old"))
+    copies = {name: sim.simulation.disks[name].copy() for name in "abc"}
+    reap(sim)
+    sim.client(via="x").get_many(KEYS)
+    for name, copy in copies.items():
+        sim.simulation.revert_disk(name, copy)
+    for name in copies:
+        sim.start(name)
+    sim.run(10_000)
+
+    admit(sim)
+    sim.wait_until_ready()
+
+    assert not any(node.node.counters.get("partitions.quarantined") for node in sim.simulation.nodes.values())
 
 
 def test_puts_survive_on_nodes_that_joined_under_an_earlier_release():
