@@ -15,6 +15,7 @@ VALUE_BYTES_MAX = 8 * 2**20  # Each round sends the whole value. A lower `limits
 INTEGER_MAX = 2**63 - 1  # Counters are signed 64-bit integers.
 TERM_MAX = 2**33 - 1  # Keeps versions below 2**53, so that JSON clients can represent them exactly.
 TIME_MS_MAX = 2**46
+EXPIRED_MS = 1  # An expiry time that has passed by every clock, so that no read returns the value.
 FORMAT = b"\x02"
 CONTEXT_BYTES = 13
 BUNDLE_BALLOTS_MAX = 128  # Once a bundle reaches either limit, the next ballot starts a new bundle.

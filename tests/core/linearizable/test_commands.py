@@ -8,9 +8,20 @@ from support.owners import BUCKET, KEY, Owners
 from zdynamo.core.linearizable.commands import MSGPACK, TEXT
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ConditionFailed, Delete, Done, Mutated, Put, Stale, Touch, WrongType
+from zdynamo.protocol.client import (
+    ConditionFailed,
+    Delete,
+    Done,
+    Mutated,
+    OutcomeUnknown,
+    Put,
+    QuorumNotMet,
+    Stale,
+    Touch,
+    WrongType,
+)
 from zdynamo.protocol.levels import FeatureLevel
-from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, version_context, version_in
+from zdynamo.protocol.linearizable import EXPIRED_MS, VALUE_BYTES_MAX, version_context, version_in
 
 
 def run(owners, operation, **fields):
@@ -205,6 +216,47 @@ def test_a_delayed_attempt_does_not_succeed_after_another_attempt_failed_its_con
 
     assert owners.run(owners.send("b", request), "abc") == failed
     assert owners.read("ab") is None
+
+
+@pytest.mark.parametrize("is_read_between", [False, True])
+def test_a_retry_of_a_trial_write_succeeds_only_if_a_majority_has_space_for_the_value(is_read_between):
+    owners = Owners()
+    owners.stores["b"].disk_space = owners.stores["c"].disk_space = "little"
+    trial = owners.put("a", bytes(1_000), version=0, expires_ms=EXPIRED_MS)
+    assert type(owners.run(trial, "abc")) is OutcomeUnknown
+    if is_read_between:
+        assert owners.read("abc") is None
+
+    refused = owners.run(owners.send("a", trial), "abc")
+    owners.stores["b"].disk_space = "enough"
+    accepted = owners.run(owners.send("a", trial), "abc")
+
+    assert (type(refused), type(accepted)) == (QuorumNotMet, Mutated)
+
+
+@pytest.mark.parametrize("later", ["", "put", "put delete"])
+def test_a_late_retry_of_a_trial_write_changes_neither_its_result_nor_the_key(later):
+    owners = Owners()
+    trial = owners.put("a", b"trial", version=0, expires_ms=EXPIRED_MS)
+    original = owners.run(trial, "abc")
+    for operation in later.split():
+        run(owners, operation, value=b"later")
+    before = owners.run(owners.get("a"), "abc")
+
+    retried = owners.run(owners.send("b", trial), "abc")
+
+    assert retried == original
+    assert replace(owners.run(owners.get("c"), "abc"), request=before.request) == before
+
+
+def test_a_late_retry_does_not_restore_a_deleted_value_that_has_an_expiry_time():
+    owners = Owners()
+    request = owners.put("a", b"x", version=0, expires_ms=WALL_MS + 60_000)
+    owners.run(request, "abc")
+    run(owners, "delete")
+
+    assert type(owners.run(owners.send("b", request), "abc")) is Mutated
+    assert owners.read("abc") is None
 
 
 @pytest.mark.parametrize(("writes", "wait_ms"), [(NodeLimits().receipts_max, 1), (1, 61_000)])

@@ -3,6 +3,9 @@
 Every write leaves a *receipt* in the register, even if its condition fails, so that a retry receives the original
 result instead of running again. Evicting a receipt raises the register's *horizon*. A request that has no receipt and
 was issued by the horizon may have run before, and is therefore never executed. This is safe with any clocks.
+
+A *trial write* puts a value that has already expired, to learn whether a majority has space for it. The next command
+clears that value, so each retry stores it again. Otherwise the retry would succeed on disks that refused the value.
 """
 
 import re
@@ -34,7 +37,7 @@ from zdynamo.protocol.client import (
     Stale,
     WrongType,
 )
-from zdynamo.protocol.linearizable import INTEGER_MAX, VALUE_BYTES_MAX, is_utf8, version_context
+from zdynamo.protocol.linearizable import EXPIRED_MS, INTEGER_MAX, VALUE_BYTES_MAX, is_utf8, version_context
 from zdynamo.protocol.peer import DataAnswer
 
 DECIMAL = re.compile(rb"0|-?[1-9][0-9]{0,18}")
@@ -117,6 +120,8 @@ class Executor:
         prefix = mutate.issued_ms.to_bytes(TIME_BYTES, "big") + command.request
         index = bisect_left(receipts, prefix)
         if index < len(receipts) and receipts[index].startswith(prefix):
+            if _is_trial(mutate) and not register.version:
+                _apply(mutate, register, clock, draw, self._value_bytes_max)
             return _response(command, key, *_RESULT.unpack_from(receipts[index], len(prefix)))
         # An old time would lose its receipt early. A future time would raise the horizon above other clients' times.
         earliest_ms = max(register.horizon_ms + 1, clock.wall_ms - self._limits.receipt_ms)
@@ -147,6 +152,10 @@ class Executor:
             register.horizon_ms = max(register.horizon_ms, issued_ms_of(receipts[count - 1]))
             del receipts[:count]
         register.kept_until_ms = register.last_issued_ms + limits.receipt_ms
+
+
+def _is_trial(mutate: Mutate) -> bool:
+    return mutate.operation == "put" and mutate.expires_ms == EXPIRED_MS and len(mutate.value) > 0
 
 
 def _response(command: Command, key: bytes, status: int, version: int, result: int) -> DataAnswer:

@@ -6,7 +6,7 @@ from typing import Any, TypeAlias, TypeVar
 import msgspec
 from msgspec import Raw, Struct
 
-from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
+from zdynamo.protocol.linearizable import EXPIRED_MS, VALUE_BYTES_MAX
 from zdynamo.redis.commands.drafts import COLLECTION_BYTES_MAX as COLLECTION_BYTES_MAX
 from zdynamo.redis.commands.drafts import (
     Collection,
@@ -37,7 +37,7 @@ class Entry(Struct, frozen=True):
 
 # The state after a command has deleted the key. Like any expired entry, it counts as absent. Unlike None, it shows that
 # commands which create and then delete a key have written.
-DELETED = Entry(b"", expires_ms=1)
+DELETED = Entry(b"", expires_ms=EXPIRED_MS)
 
 State: TypeAlias = Entry | None
 Arguments: TypeAlias = Sequence[bytes]  # A whole request, starting with the name of the command.

@@ -109,7 +109,7 @@ class Database:
         """Raise the CommandError that storing the entry would cause now, such as a full disk, without changing the key.
 
         The trial write applies only if the key is absent, and has already expired, so no read ever returns it. After an
-        attempt with an unknown outcome, success proves nothing: the retry replicates only that attempt's receipt.
+        attempt with an unknown outcome, success proves nothing: a node before 0.11 replicates only the receipt.
         """
         trial = Target(token, bucket_of(number), key).write(replace(entry, expires_ms=DELETED.expires_ms), 0)
         for _ in range(TRIALS_MAX):
