@@ -234,6 +234,15 @@ def test_a_retry_of_a_trial_write_succeeds_only_if_a_majority_has_space_for_the_
     assert (type(refused), type(accepted)) == (QuorumNotMet, Mutated)
 
 
+def test_a_retry_of_an_empty_expired_value_needs_no_space():
+    owners = Owners()
+    owners.stores["b"].disk_space = owners.stores["c"].disk_space = "little"
+    deletion = owners.put("a", b"", version=0, expires_ms=EXPIRED_MS)
+    assert type(owners.run(deletion, "abc")) is OutcomeUnknown
+
+    assert type(owners.run(owners.send("a", deletion), "abc")) is Mutated
+
+
 @pytest.mark.parametrize("later", ["", "put", "put delete"])
 def test_a_late_retry_of_a_trial_write_changes_neither_its_result_nor_the_key(later):
     owners = Owners()

@@ -155,6 +155,7 @@ class Executor:
 
 
 def _is_trial(mutate: Mutate) -> bool:
+    """Return True for a trial write. An empty value is not one: it is the Redis gateway's deletion of an absent key."""
     return mutate.operation == "put" and mutate.expires_ms == EXPIRED_MS and len(mutate.value) > 0
 
 
