@@ -107,6 +107,17 @@ def test_a_waiter_gets_a_turn_although_a_worker_takes_the_lock_in_a_loop(hold_ms
     assert not [key for key in clients.keys if key != b"job"]
 
 
+@pytest.mark.parametrize(("hold_ms", "within_ms"), [(0, 1_500), (50, 1_500), (300, 1_500), (2_000, 4_500)])
+@pytest.mark.parametrize("round_trip_ms", [0.1, 2, 20])
+def test_a_waiter_gets_a_turn_although_a_worker_of_its_client_keeps_trying_once(hold_ms, within_ms, round_trip_ms):
+    clients, turns = Clients(round_trip_ms), Turns()
+    clients.start(clients.loop(hold_ms, wait_ms=0, turns=turns))
+
+    waits_ms = [clients.run(clients.turn(0, turns, wait_ms=30_000), after_ms=310) for _ in range(3)]
+
+    assert max(waits_ms) < within_ms
+
+
 def test_a_waiter_among_many_workers_waits_for_about_one_turn_of_each():
     clients = Clients()
     for _ in range(6):

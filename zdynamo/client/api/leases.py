@@ -162,7 +162,7 @@ class LockRequests:
                 lease = yield from self._attempt(acquisition, expects_free=expects_free)
                 place.on_attempt(self.now_ms())
                 if lease:
-                    place.queue.on_acquire(lease.token)
+                    place.on_acquire(lease.token)
                     place.leave()
                     return lease
                 failure = None
@@ -278,16 +278,19 @@ class LockRequests:
     def _attempt(self, acquisition: Acquisition, *, expects_free: bool) -> Steps:
         """Take the lock if it is free and not left to another waiter. Return its `Lease`, or None."""
         waiter = acquisition.waiter
+        queue = acquisition.place.queue
         self._last_held = None
         if not expects_free and (token := (yield from self._read_token())):
-            queue = acquisition.place.queue
             queue.on_token(token)
             yield from waiter.on_held(token, has_rival=queue.has_rival)
             return None
         has_waited = not expects_free or math.isfinite(waiter.ticket)
         if (has_waited or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
             return None
-        return (yield from self._take(acquisition))
+        lease = yield from self._take(acquisition)
+        if not lease and expects_free and queue.has_rival:  # A waiter that every release wakes never reads a holder.
+            yield from waiter.on_held(int(queue.token))
+        return lease
 
     def _timeout(self) -> Generator[Call[Any], Any, errors.LockTimeout]:
         """Return the error for a lock that stayed held. It names the holder, unless that takes long to read."""

@@ -24,12 +24,12 @@ class LockQueue(Struct):
     stalls_at_ms: int = 0
     token: float = math.inf  # The latest that a waiter has read or received.
     own_tokens: tuple[int, ...] = (0,)  # Those of this queue's last turns.
-    rival_token: int = -1  # Of the latest turn that another client began while this queue waited.
+    rival_token: int = -1  # Of the latest turn that overtook this queue.
     is_lock_taken: bool = False  # An attempt has found or left the lock taken since this client last released it.
 
     @property
     def has_rival(self) -> bool:
-        """True if another client has overtaken the queue during its last turns. Otherwise it needs no reservations."""
+        """True if the queue has been overtaken during its last turns. Otherwise it needs no reservations."""
         return self.rival_token >= self.own_tokens[0]
 
     def on_token(self, token: int) -> None:
@@ -40,10 +40,6 @@ class LockQueue(Struct):
         elif token not in (self.token, *self.own_tokens):
             self.rival_token = token
         self.token = token
-
-    def on_acquire(self, token: int) -> None:
-        self.own_tokens = (*self.own_tokens, token)[-TURNS_AHEAD_MAX:]
-        self.on_token(token)
 
     def on_release(self) -> None:
         self.is_lock_taken = False
@@ -86,6 +82,12 @@ class Place(Struct, eq=False):
         self.queue.is_lock_taken = True
         if self.is_first:
             self.queue.stalls_at_ms = now_ms + STALL_MS
+
+    def on_acquire(self, token: int) -> None:
+        """Note this waiter's turn. If it was not the first, as with `wait_ms=0`, it has overtaken the queue."""
+        if self.is_first:
+            self.queue.own_tokens = (*self.queue.own_tokens, token)[-TURNS_AHEAD_MAX:]
+        self.queue.on_token(token)
 
     def leave(self) -> None:
         """Leave the queue, if the waiter is in it."""
