@@ -60,7 +60,7 @@ class Waiter:
         return max(POLL_MS, delay_ms * (1 + self._jitter()) / 2)
 
     def on_held(self, token: int, *, has_rival: bool = True) -> Steps:
-        """Note the current holder, and make or refresh a reservation if another client has overtaken this one."""
+        """Note the current holder, and make or refresh a reservation if this waiter has been overtaken."""
         self.is_deferring, self.ticket = False, min(self.ticket, token)
         if has_rival and token > self.ticket and self._now_ms() >= self._reserve_at_ms:
             yield from self._reserve()

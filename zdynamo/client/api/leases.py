@@ -288,7 +288,7 @@ class LockRequests:
         if (has_waited or self._turns.is_check_due(self._id, self.now_ms())) and (yield from waiter.defer()):
             return None
         lease = yield from self._take(acquisition)
-        if not lease and expects_free and queue.has_rival:  # A waiter that every release wakes never reads a holder.
+        if not lease and expects_free and queue.has_rival:  # After a release, the first waiter skips the read above.
             yield from waiter.on_held(int(queue.token))
         return lease
 

@@ -84,7 +84,7 @@ class Place(Struct, eq=False):
             self.queue.stalls_at_ms = now_ms + STALL_MS
 
     def on_acquire(self, token: int) -> None:
-        """Note this waiter's turn. If it was not the first, as with `wait_ms=0`, it has overtaken the queue."""
+        """Note this waiter's turn. A waiter that is not first, as with `wait_ms=0`, has overtaken the queue."""
         if self.is_first:
             self.queue.own_tokens = (*self.queue.own_tokens, token)[-TURNS_AHEAD_MAX:]
         self.queue.on_token(token)
