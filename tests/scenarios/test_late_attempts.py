@@ -275,6 +275,22 @@ def test_a_retried_put_replaces_the_previous_value_despite_a_wrong_client_clock(
     assert immediate.siblings == scene.final().siblings == ["new"]
 
 
+@pytest.mark.parametrize("misdated_key", [KEY, "another key"])
+def test_a_retried_put_replaces_the_previous_value_long_after_all_clocks_were_corrected(misdated_key):
+    scene = Scene()
+    for offset_ms in (HOUR_MS, 0):
+        scene.second.put(misdated_key, "earlier", w=3)
+        for name in scene.owners:
+            scene.cluster.skew_clock(name, offset_ms)
+        scene.cluster.run(15_000)
+    scene.first.topology()
+    scene.second.put(KEY, "old", w=3)
+
+    scene.write_with_late_attempt(put("new"), late="first")
+
+    assert scene.final().siblings == ["new"]
+
+
 def test_a_retry_keeps_the_write_of_a_client_that_has_read_its_first_attempt():
     scene = Scene()
     scene.connections.stall((scene.owners[0], host(scene.first)), for_ms=SETTLING_MS)

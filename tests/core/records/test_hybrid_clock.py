@@ -140,7 +140,7 @@ def test_a_step_back_is_followed_immediately() -> None:
 
     peer.off_ms = -HOUR_MS
 
-    assert ahead_ms(peer.mints(1), 1) <= -HOUR_MS + SKEW_MS // 2
+    assert ahead_ms(peer.mints(1), 1) == -HOUR_MS
 
 
 def test_a_future_time_does_not_advance_the_clock() -> None:
@@ -149,6 +149,10 @@ def test_a_future_time_does_not_advance_the_clock() -> None:
     peer.looks(0).observe((WALL_MS + HOUR_MS) << 16)
 
     assert peer.mints(0) == WALL_MS << 16
+
+
+def test_replacing_a_future_time_does_not_advance_the_clock() -> None:
+    assert Peer().mints(0, above=(WALL_MS + SKEW_MS + 1) << 16) == WALL_MS << 16
 
 
 def test_a_clock_corrected_by_an_hour_immediately_issues_acceptable_timestamps() -> None:
