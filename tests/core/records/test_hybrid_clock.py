@@ -143,6 +143,15 @@ def test_a_step_back_is_followed_immediately() -> None:
     assert ahead_ms(peer.mints(1), 1) == -HOUR_MS
 
 
+def test_timestamps_increase_once_a_step_back_is_nearly_made_up() -> None:
+    peer = Peer()
+    before = peer.mints(0)
+    peer.off_ms = -2 * SKEW_MS
+    peer.looks(1)
+
+    assert peer.mints(2 * SKEW_MS - 200) > before
+
+
 def test_a_future_time_does_not_advance_the_clock() -> None:
     peer = Peer()
 

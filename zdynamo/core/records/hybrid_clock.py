@@ -44,8 +44,12 @@ class HybridClock:
         return self.wall_ms + self.behind_ms
 
     def next(self, above: int = 0) -> int:
-        """Return the time for a write that replaces a write made at `above`. Like `observe`, ignore a future time."""
-        time = (above if self._last < above < self._future_from else self._last) + 1
+        """Return the time for a write that replaces a write made at `above`.
+
+        Like `observe`, ignore a time that is ahead by more than the allowed skew. The result could not exceed it.
+        """
+        last = self._last if self._last < self._future_from else 0
+        time = (above if last < above < self._future_from else last) + 1
         at_most, at_least = self._latest, self._earliest
         self._last = time = at_least if time < at_least else at_most if time > at_most else time
         return time
@@ -92,7 +96,6 @@ class HybridClock:
         wall_ms = monotonic_ms + (earliest_ms if self._epochs_ms else steady_ms)
         if wall_ms < self.wall_ms - self.skew_ms:
             self.steps_back += 1
-            self._last = 0  # It is now in the future too.
         self.wall_ms = wall_ms
         self.latest_wall_ms = monotonic_ms + latest_ms
         self.safe_wall_ms = monotonic_ms + steady_ms - self.skew_ms
