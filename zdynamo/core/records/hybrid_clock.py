@@ -46,7 +46,7 @@ class HybridClock:
     def next(self, above: int = 0) -> int:
         """Return the time for a write that replaces a write made at `above`.
 
-        Like `observe`, ignore a time that is ahead by more than the allowed skew. The result could not exceed it.
+        Like `observe`, ignore a time that is ahead by more than the allowed skew, which no result may exceed.
         """
         last = self._last if self._last < self._future_from else 0
         time = (above if last < above < self._future_from else last) + 1
