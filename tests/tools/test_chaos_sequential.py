@@ -118,7 +118,8 @@ def test_faults_that_can_separate_a_client_from_the_majority_of_owners_are_rejec
 def test_real_nodes_return_the_last_write_and_the_saved_history_agrees(tmp_path):
     plan = tmp_path / "plan.toml"
     plan.write_text(
-        "nodes = 5\nsteps = 1\ncalm_s = [0.2, 0.2]\nfault_s = [2, 2]\n"
+        "nodes = 5\ncalm_s = [0.2, 0.2]\nfault_s = [2, 2]\n"
+        "steps = 2\n"  # This seed's second fault is a split. A fast machine needs no further faults for its writes.
         "[sequential]\nwrites = 4_000\n[load]\nrate = 10\n"
         "[faults.split]\nweight = 2\n[faults.stutter]\n[faults.starve]\n"
     )
