@@ -9,6 +9,7 @@ from support.deadlines import SETUP_MS
 from support.scripted_members import ANY_ID
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
+from zdynamo.client.api.bulk_sender import LONG_DEADLINE_TIMEOUTS
 from zdynamo.protocol.client import Delete, Get, Overloaded, Put, Refused
 
 
@@ -72,11 +73,12 @@ def test_a_delete_of_one_key_reports_whether_it_existed(node, line, output):
 )
 def test_a_bulk_command_repeats_a_request_that_ran_out_of_time(node, line, stdin, kind):
     failed = []
+    longest_deadline_ms = LONG_DEADLINE_TIMEOUTS * SETUP_MS  # The client would wait for any shorter delay.
 
     def respond(request):
         if isinstance(request, kind) and request.key == b"b" and not failed:
             failed.append(request)
-            return Overloaded(request.request, retry_after_ms=SETUP_MS)
+            return Overloaded(request.request, retry_after_ms=longest_deadline_ms)
         return node.cluster.answer(request)
 
     node.script = respond
