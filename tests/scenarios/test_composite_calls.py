@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from zdynamo import DELETE
 from zdynamo.client.api import operations
-from zdynamo.client.api.update import Pause
+from zdynamo.client.api.steps import Pause
 from zdynamo.simulation.eventual.races import RESULTS, RESULTS_AFTER_DELAY, ROUNDS, Racer, Races
 from zdynamo.simulation.eventual.workload import LATEST
 from zdynamo.testkit import simulate

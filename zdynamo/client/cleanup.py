@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.driver import Driver

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from zdynamo.client.api.ranges import EncodedRange, fetch_range, make_range
-from zdynamo.client.api.update import StepsTo
+from zdynamo.client.api.steps import StepsTo
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import GROUP_END, group_of
 from zdynamo.protocol.client import Found, ListKeys

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import Outcome, raw_outcome
 from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from zdynamo.client import Client
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import DEADLINE_MS_MAX, UNSENT, Duration
 from zdynamo.client.engine.calls import Call, Submission
 from zdynamo.client.engine.driver import Driver

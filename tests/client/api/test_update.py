@@ -9,7 +9,8 @@ from msgspec.structs import replace
 from support.topologies import topology
 
 from zdynamo import DELETE, errors, merge_function
-from zdynamo.client.api.update import Pause, Update
+from zdynamo.client.api.steps import Pause
+from zdynamo.client.api.update import Update
 from zdynamo.client.engine.outcomes import DeadlinePassed
 from zdynamo.client.values import decode_value, encode_value, no_resolver
 from zdynamo.protocol.client import (

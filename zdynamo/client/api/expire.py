@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from zdynamo import errors
 from zdynamo.client.api.linearizable import make_expire
-from zdynamo.client.api.update import Steps, StepsTo, Update
+from zdynamo.client.api.steps import Steps, StepsTo
+from zdynamo.client.api.update import Update
 from zdynamo.client.api.validation import UNSENT, make_touch
 from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of
 from zdynamo.client.values import encode_value, value_of

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from zdynamo.client.api.linearizable import check_range
 from zdynamo.client.api.listing import PAGE_KEYS, STUCK
 from zdynamo.client.api.resolvers import BucketResolver
-from zdynamo.client.api.update import StepsTo
+from zdynamo.client.api.steps import StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_key, copies_or_default
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from zdynamo.client.aio import AsyncClient
 from zdynamo.client.api.resolvers import BucketResolver
-from zdynamo.client.api.update import StepsTo
+from zdynamo.client.api.steps import StepsTo
 from zdynamo.client.engine.calls import Batch, Call, Submission, T
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver

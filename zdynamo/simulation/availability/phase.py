@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from random import Random
 
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_get, make_put
 from zdynamo.client.values import encode_value
 from zdynamo.errors import RequestError

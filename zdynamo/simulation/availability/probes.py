@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 from zdynamo.client.api.convergent import make_counter_add
 from zdynamo.client.api.linearizable import make_increment
-from zdynamo.client.api.update import Pause, Steps, Update
+from zdynamo.client.api.steps import Pause, Steps
+from zdynamo.client.api.update import Update
 from zdynamo.client.api.validation import UNSENT, make_get, make_put
 from zdynamo.client.api.watching.watcher import DEGRADED_RESYNC_MS
 from zdynamo.client.engine.outcomes import answer_of

@@ -11,7 +11,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.values import Value
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.settings import NodeLimits

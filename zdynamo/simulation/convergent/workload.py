@@ -7,7 +7,7 @@ from random import Random
 from typing import Any
 
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, fail

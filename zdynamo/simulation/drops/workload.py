@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from zdynamo.client.api.buckets.drop import Drop
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.errors import RequestError

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Pause, StepsTo
+from zdynamo.client.api.steps import Pause, StepsTo
 from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.settings import NodeLimits

@@ -5,7 +5,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_put
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, Done, Topology
 from zdynamo.simulation.checks.client_invariants import Violation

@@ -21,7 +21,7 @@ from zdynamo.client.api.linearizable import (
     make_expire,
     make_increment,
 )
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import Outcome

@@ -7,7 +7,7 @@ calls on a key use any of them, with any quorums and often with an outdated cont
 from random import Random
 from typing import Any
 
-from zdynamo.client.api.update import Pause, Steps
+from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import make_delete, make_get, make_put
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.outcomes import context_of

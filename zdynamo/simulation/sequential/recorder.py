@@ -4,7 +4,7 @@ from collections import defaultdict
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.update import Steps
+from zdynamo.client.api.steps import Steps
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.receipts import DATE_BYTES
 from zdynamo.core.records.record import Sibling, decode_record, receipts_in

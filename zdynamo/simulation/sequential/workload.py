@@ -17,7 +17,8 @@ from zdynamo.client.api.bulk_delete import BulkDelete
 from zdynamo.client.api.convergent import make_counter_add, make_map_update, make_set_update
 from zdynamo.client.api.expire import Expire
 from zdynamo.client.api.ranges import fetch_range, make_range
-from zdynamo.client.api.update import Function, Pause, Steps, Update
+from zdynamo.client.api.steps import Pause, Steps
+from zdynamo.client.api.update import Function, Update
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.outcomes import answer_of, changed_by, context_of

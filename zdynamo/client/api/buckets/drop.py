@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from zdynamo import errors
 from zdynamo.client.api.listing import Listing
-from zdynamo.client.api.update import Pause, Steps, StepsTo
+from zdynamo.client.api.steps import Pause, Steps, StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call

@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 
 from zdynamo import errors
 from zdynamo.client.api.buckets.drop import has_keys
-from zdynamo.client.api.update import Steps, StepsTo
+from zdynamo.client.api.steps import Steps, StepsTo
 from zdynamo.client.api.validation import UNSENT, Duration, check_bucket, check_copies, check_text, check_ttl
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
