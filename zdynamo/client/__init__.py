@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from zdynamo.client.api.buckets.drop import DropStatus
 from zdynamo.client.api.buckets.settings import BucketInfo
-from zdynamo.client.api.lock_holders import LockHolder
+from zdynamo.client.api.locking.holders import LockHolder
 from zdynamo.client.api.ranges import Range
 from zdynamo.client.api.update import DELETE
 from zdynamo.client.api.watching import KeyEvent, StatusEvent, WatchEvent

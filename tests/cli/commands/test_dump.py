@@ -16,7 +16,7 @@ from zdynamo.backup.loader import load_lines
 from zdynamo.backup.marks import MarkReader
 from zdynamo.cli.commands.dump import write_keys
 from zdynamo.client import BucketInfo
-from zdynamo.client.api.fairness import RESERVATION_PREFIX
+from zdynamo.client.api.locking.fairness import RESERVATION_PREFIX
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, encode_value
 from zdynamo.errors import Refused

@@ -9,7 +9,7 @@ from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.secured import secured_node, token
 
-from zdynamo.client.api.fairness import RESERVATION_PREFIX
+from zdynamo.client.api.locking.fairness import RESERVATION_PREFIX
 
 HOUR_MS = 3_600_000
 PATIENT = ("--full-speed", f"--timeout-ms={SETUP_MS}")

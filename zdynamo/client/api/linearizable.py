@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from zdynamo.client.api.lock_holders import LockHolder, holder_of
+from zdynamo.client.api.locking.holders import LockHolder, holder_of
 from zdynamo.client.api.validation import (
     UNSENT,
     Duration,

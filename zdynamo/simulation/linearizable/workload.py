@@ -13,7 +13,6 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import replace
 
-from zdynamo.client.api.leases import Lease, LockRequests
 from zdynamo.client.api.linearizable import (
     make_append,
     make_compare_and_delete,
@@ -21,6 +20,7 @@ from zdynamo.client.api.linearizable import (
     make_expire,
     make_increment,
 )
+from zdynamo.client.api.locking.leases import Lease, LockRequests
 from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.calls import Batch, Call

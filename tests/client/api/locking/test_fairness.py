@@ -9,10 +9,10 @@ from random import Random
 import pytest
 
 from zdynamo import errors
-from zdynamo.client.api.fairness import Waiter
-from zdynamo.client.api.leases import LockRequests
-from zdynamo.client.api.lock_queue import STALL_MS
-from zdynamo.client.api.lock_turns import LOCKS_MAX, Turns
+from zdynamo.client.api.locking.fairness import Waiter
+from zdynamo.client.api.locking.leases import LockRequests
+from zdynamo.client.api.locking.queue import STALL_MS
+from zdynamo.client.api.locking.turns import LOCKS_MAX, Turns
 from zdynamo.client.api.steps import Pause
 from zdynamo.protocol.client import Absent, ConditionFailed, Found, Get, Mutated, SiblingValue
 from zdynamo.protocol.linearizable import version_context

@@ -3,7 +3,7 @@
 import pytest
 
 from zdynamo import errors
-from zdynamo.client.api.leases import Lease, LockRequests
+from zdynamo.client.api.locking.leases import Lease, LockRequests
 from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.engine.outcomes import DeadlinePassed, NoNodeReached
 from zdynamo.protocol.client import (

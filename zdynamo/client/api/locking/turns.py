@@ -6,7 +6,7 @@ from collections.abc import Hashable
 
 from msgspec import Struct
 
-from zdynamo.client.api.lock_queue import LockQueue
+from zdynamo.client.api.locking.queue import LockQueue
 
 TURNS_PER_CHECK = 8  # One read for 16 writes keeps an uncontended lock cheap.
 LONG_TURN_MS = 250

@@ -17,11 +17,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from zdynamo import errors
-from zdynamo.client.api.fairness import Waiter
 from zdynamo.client.api.linearizable import make_compare_and_delete, make_compare_and_set
-from zdynamo.client.api.lock_holders import holder_of
-from zdynamo.client.api.lock_queue import Place, Wake
-from zdynamo.client.api.lock_turns import Turns
+from zdynamo.client.api.locking.fairness import Waiter
+from zdynamo.client.api.locking.holders import holder_of
+from zdynamo.client.api.locking.queue import Place, Wake
+from zdynamo.client.api.locking.turns import Turns
 from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import Duration, check_duration, make_get
 from zdynamo.client.engine.calls import Call

@@ -2,7 +2,7 @@
 
 import pytest
 
-from zdynamo.client.api.lock_holders import holder_of
+from zdynamo.client.api.locking.holders import holder_of
 from zdynamo.protocol.client import MSGPACK, TEXT, Found, SiblingValue
 from zdynamo.protocol.linearizable import version_context
 

@@ -2,8 +2,7 @@
 
 import pytest
 
-from zdynamo.client.api import lock_turns
-from zdynamo.client.api.lock_turns import Turns
+from zdynamo.client.api.locking.turns import Turns
 
 LOCK = ("locks", b"job")
 
@@ -34,7 +33,7 @@ def test_a_check_is_due_soon_after_a_turn_of_250_ms_and_ten_round_trips(round_tr
 
 
 def test_the_least_recently_acquired_lock_is_forgotten_at_the_limit(monkeypatch):
-    monkeypatch.setattr(lock_turns, "LOCKS_MAX", 2)
+    monkeypatch.setattr("zdynamo.client.api.locking.turns.LOCKS_MAX", 2)
     turns = Turns()
 
     for name in "abac":

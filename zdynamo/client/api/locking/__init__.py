@@ -1,0 +1,1 @@
+"""The logic of locks, which does no I/O. Start with `leases.py`."""
