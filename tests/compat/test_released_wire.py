@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import NamedTuple
 
 import pytest
-from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6, wire_0_7
+from compat import wire_0_2, wire_0_3, wire_0_4, wire_0_5, wire_0_6, wire_0_7, wire_0_11
 from generate.wire import ROOTS, path_of
 from harness.releases import COMMITS
 from msgspec import NODEFAULT, Struct, inspect, msgpack
@@ -95,6 +95,14 @@ RELEASES = {
     "0.7": Release(
         level=6,
         schema=wire_0_7,
+        former_names={},
+        gated_fields={},
+        gated_types=set(),
+        gated_messages=set(),
+    ),
+    "0.11": Release(
+        level=6,
+        schema=wire_0_11,
         former_names={},
         gated_fields={},
         gated_types=set(),
