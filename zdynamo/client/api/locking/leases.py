@@ -44,6 +44,10 @@ EXPIRED = "its lease expired before it was renewed"
 SUPERSEDED = "its key has expired, or another client has changed or deleted the key"
 
 
+def always() -> bool:
+    return True
+
+
 class Lease:
     """A holder's right to a lock. Invariant: once the lease has expired or ended, it never becomes valid again."""
 
@@ -91,7 +95,7 @@ class Acquisition(Struct):
     token: int = 0  # The result of that put, once it is known.
     lease: Lease | None = None
     pid: int | None = None  # The process that has yet to end the acquisition.
-    block: object = None  # A weak reference that ends the acquisition together with its `with` block.
+    is_in_use: Callable[[], object] = always  # The result is false once the acquiring `with` block has ended.
 
 
 class LockRequests:
@@ -205,10 +209,10 @@ class LockRequests:
         lease.valid_until_ms = max(lease.valid_until_ms or 0, sent_at_ms + self._ttl_ms)
         self._check(lease)
 
-    def keep_renewed(self, lease: Lease) -> Steps:
-        """Renew a lease after each third of its TTL, until it is released or lost."""
+    def keep_renewed(self, lease: Lease, is_in_use: Callable[[], object] = always) -> Steps:
+        """Renew a lease after each third of its TTL, until it is released, lost or no longer in use."""
         interval_ms = self._ttl_ms / RENEWALS_PER_TTL
-        while remaining_ms := lease.remaining_ms:
+        while (remaining_ms := lease.remaining_ms) and is_in_use():
             due_in_ms = remaining_ms - (self._ttl_ms - interval_ms)
             if due_in_ms > 0:
                 yield Pause(min(due_in_ms, RENEWAL_PAUSE_MAX_MS))
