@@ -31,8 +31,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "zdynamo/simulation/README.md",
     ],
 )
-def test_the_examples_produce_the_documented_output(page: str, zdynamo_cluster: InProcessCluster, monkeypatch) -> None:
-    monkeypatch.setattr("os.register_at_fork", lambda **_: None)  # A hook would run in the forks of all later tests.
+def test_the_examples_produce_the_documented_output(page: str, zdynamo_cluster: InProcessCluster) -> None:
     blocks = BLOCK.findall((ROOT / page).read_text())
     names: dict[str, object] = {"zdynamo_cluster": zdynamo_cluster}
 

@@ -23,6 +23,7 @@ from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.values import N, Resolver, V
 from zdynamo.errors import RequestError
 from zdynamo.system.greenlets import new_queue
+from zdynamo.system.uwsgi import allow_threads_for_watch
 
 SLEEP_MS_MAX = 60_000  # Keeps the timeout within the range that every platform accepts.
 
@@ -109,6 +110,7 @@ class BaseWatch(ABC):
             return None
         if self._pid != os.getpid():  # The process has forked, or a signal handler has interrupted `_advance`.
             self._begin(self._watcher.known)
+        allow_threads_for_watch()
         try:
             with self._lock:
                 if self.closed:

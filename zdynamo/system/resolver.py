@@ -117,7 +117,7 @@ class NameResolver:
         with suppress(RuntimeError):
             thread = start_daemon(run, f"look-up {address}")
             self._in_progress.add(address)
-            if thread is None:  # The interpreter is shutting down, so blocking is harmless.
+            if thread is None:  # The interpreter is shutting down, or this is uWSGI's master.
                 run()
 
 

@@ -86,7 +86,7 @@ class IoLoop(RecoveringDriver):
         """Process events until idle. ZeroMQ descriptors are edge-triggered, and a send can consume the edge."""
         self._scheduled = False
         try:
-            while not (self._closed or self._has_failed):
+            while not (self._closed or self._needs_new_core):
                 signalled, self._signalled, now = self._signalled, {}, now_ms()
                 is_due = self._due_ms is not None and self._due_ms <= now
                 # A response may have arrived since the loop polled, and must not count as late.

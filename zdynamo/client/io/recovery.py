@@ -34,11 +34,11 @@ class RecoveringDriver(Driver):
         self._new_core = new_core
         self._report = report
         self._reported_at_s: dict[type, float] = {}
-        self._has_failed = False
+        self._needs_new_core = False
 
     def _fail_calls(self, error: BaseException) -> None:
         """Report an error, and fail the calls submitted so far. Calls that their callers make in response are kept."""
-        self._has_failed = True
+        self._needs_new_core = True
         if monotonic.now_s() - self._reported_at_s.get(type(error), -math.inf) >= REPORT_EVERY_S:
             self._reported_at_s[type(error)] = monotonic.now_s()
             with suppress(Exception):  # The calls must fail even if the log does.
@@ -57,4 +57,4 @@ class RecoveringDriver(Driver):
         core.inherit_cluster(self._core)
         self._core = core
         self._due_ms = None
-        self._has_failed = False
+        self._needs_new_core = False

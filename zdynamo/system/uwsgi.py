@@ -1,0 +1,32 @@
+"""The rule that the client leaves no thread in the process from which uWSGI forks its workers.
+
+uWSGI imports the application and then forks, by default without notifying Python. If another thread holds or awaits the
+GIL at that moment, the worker waits for that thread indefinitely.
+"""
+
+import logging
+import os
+import sys
+import threading
+
+WATCH_IN_MASTER = (
+    "a watch was started in uWSGI's master process, so workers can miss its events or hang when they start: "
+    "set uWSGI's option lazy-apps, or start the watch in each worker instead of at import"
+)
+
+_has_watch = threading.Event()
+
+
+def must_avoid_threads() -> bool:
+    """Return True in uWSGI's master, until a watch starts. Without a master, this applies to the import."""
+    uwsgi = sys.modules.get("uwsgi")
+    if uwsgi is None or not hasattr(uwsgi, "masterpid") or _has_watch.is_set():  # A program can have its own uwsgi.py.
+        return False
+    return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+
+
+def allow_threads_for_watch() -> None:
+    """End the rule with a warning, because a watch cannot work without the I/O thread."""
+    if must_avoid_threads():
+        _has_watch.set()
+        logging.getLogger("zdynamo").warning(WATCH_IN_MASTER)
