@@ -1,5 +1,10 @@
-"""The Python examples of the manual pass a strict type check. Their own functions need no annotations."""
+"""The Python examples of the manual pass a strict type check. Their own functions need no annotations.
 
+A short program also passes pyright, whose rules differ from those of mypy.
+"""
+
+import json
+import os
 import re
 import subprocess
 import sys
@@ -11,6 +16,8 @@ ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
 SEPARATE_EXAMPLES = {"applications", "redis"}  # On these pages, each block belongs to another application.
 INFERENCE = ROOT / "tests" / "client" / "typed_program.py"
+USER_PROGRAM = ROOT / "tests" / "client" / "user_program.py"
+PYRIGHT = Path(sys.prefix) / "pyright" / "node_modules" / ".bin" / "pyright"
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PRELUDE = "from zdynamo import Client; db = Client()"  # Some pages continue with the client of another page.
 FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-imports=silent"]
@@ -38,7 +45,7 @@ def test_the_examples_pass_a_strict_type_check_that_infers_the_values_of_typed_h
             modules[-1].write_text(as_module(text, program))
 
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy", *FLAGS, *modules, INFERENCE],
+        [sys.executable, "-m", "mypy", *FLAGS, *modules, INFERENCE, USER_PROGRAM],
         cwd=ROOT,
         capture_output=True,
         text=True,
@@ -47,3 +54,14 @@ def test_the_examples_pass_a_strict_type_check_that_infers_the_values_of_typed_h
 
     assert len(pages) > 5
     assert checked.returncode == 0, checked.stdout + checked.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not PYRIGHT.exists() and not os.environ.get("CI"), reason="`make test-slow` installs pyright")
+def test_a_user_program_passes_pyright():
+    command = [PYRIGHT, "--outputjson", "--pythonpath", sys.executable, USER_PROGRAM]
+
+    report = json.loads(subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=False).stdout)
+
+    assert report["generalDiagnostics"] == []
+    assert report["summary"]["filesAnalyzed"] == 1
