@@ -11,7 +11,7 @@ from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.admin.transfers import details_of
 from zdynamo.core.transfer import missing_owners
 from zdynamo.errors import QuorumNotMet
-from zdynamo.protocol.background import PartitionPage
+from zdynamo.protocol.background import CompareRecords, PartitionPage
 from zdynamo.protocol.client import DescribeNode
 from zdynamo.testkit import simulate
 
@@ -265,3 +265,26 @@ def test_another_node_that_keeps_failing_does_not_prolong_the_wait(short_wait):
             cluster.run(WAIT_MS // 3)
 
         assert recovering(cluster) == ""
+
+
+def test_survivors_that_are_still_sharing_after_a_loss_stop_waiting_too(short_wait, cluster):
+    cluster.client().put("kept", "old", w=3)
+    cluster.simulation.withheld = frozenset({CompareRecords})  # No push completes.
+    for name in "ab":
+        cluster.kill(name)
+    for name in "ab":
+        cluster.start(name, empty=True)
+    cluster.run(3_000)
+    states = [cluster.simulation.nodes[name].node.replica.partitions[0] for name in "bc"]
+    assert all(each.is_settled for each in states) and any(each.is_unshared for each in states)
+
+    for name in "abc":
+        cluster.cut_power(name)
+    for name in "bc":
+        cluster.start(name)
+    cluster.run(2 * DETECTED_MS + WAIT_MS)
+
+    assert [cluster.client(via=name).get(key).exists for name in "bc" for key in ("kept", "absent")] == [
+        True,
+        False,
+    ] * 2
