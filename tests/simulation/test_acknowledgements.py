@@ -94,3 +94,18 @@ def test_an_fsync_covers_only_the_earlier_of_two_commits_in_one_millisecond():
     store.commit()
 
     assert durable == [b"before the fsync"]
+
+
+def test_a_put_counts_as_stored_if_its_own_commit_has_already_reaped_it():
+    log = CommitLog()
+    store = watched_store(log, "a", "interval")
+    key = storage_key(b"b", b"k", 16, grouped=())
+    stored = bytes(BIRTH_BYTES) + encode_record(merged(Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r")))
+    log.on_replaced(key, stored)  # As when a delete replaces the put before the commit.
+
+    store.put(key, stored)
+    store.delete(key)
+    store.write_staged()
+    log.on_answer(Done(b"r", b""))
+
+    assert [count_violations(log, w=w) for w in (1, 2)] == [0, 1]
