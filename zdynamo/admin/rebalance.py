@@ -40,6 +40,7 @@ def find_blockers(snapshot: ClusterSnapshot, busy: set[NodeId]) -> Iterator[Bloc
         | _required_voters(snapshot)
         | _required_receivers(snapshot)
         | _required_sources(snapshot)
+        | snapshot.awaited_members
     )
     needed |= _pending_hint_targets(snapshot)
     for member in by_name(snapshot.topology):

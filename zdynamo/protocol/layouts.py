@@ -73,7 +73,7 @@ class LayoutStatusResponse(Struct, array_like=True, tag=43, frozen=True):
     number: int
     lacking: int  # Partitions still to receive, or to hand off to the remaining owners.
     left: int  # Partitions that the sender does not own but may still have records of.
-    hints: int  # Hints that the sender stores.
+    hints: int  # Hints that the sender stores. A fallback that must stay in the layout reports at least one.
     lacks_space: bool = False  # The sender's disk is too full to receive partitions.
     is_stalled: bool = False  # The sender's transfers make no progress.
     keeps_replicas: bool = False  # False if the sender may leave even if fewer than N owners remain.

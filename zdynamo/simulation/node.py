@@ -119,7 +119,14 @@ class SimulatedNode:
         self.node = _open_node(world, name, disk, random)
         self._turn = Turn(self.node)
         self.links = PeerLinks(self.node)
-        self.membership = Membership(saved=disk.kept, profile=profile, timing=world.timing, random=random, now=now)
+        self.membership = Membership(
+            saved=disk.kept,
+            profile=profile,
+            timing=world.timing,
+            random=random,
+            now=now,
+            is_copy=self.node.replica.partitions.is_copy,
+        )
         self._new_view: View | None = None
         self._from_router: deque[FromRouter] = deque()
         self._lost: dict[NodeId, bool] = {}  # Unreachable peers: True for a full queue, False for a lost connection.

@@ -58,6 +58,28 @@ def test_recovery_after_two_lost_disks_needs_consent_and_every_owner(cluster):
 
 
 @pytest.mark.slow
+def test_recovery_names_a_dead_member_that_may_have_the_latest_layout(cluster):
+    cluster.client().put("k", 1, bucket="stock")
+    cluster.auto_join = False
+    cluster.join("d")
+    wait_until(lambda: len(cluster.client("a").topology().members) == 4)
+    for name in "bcd":
+        cluster.kill(name)
+    for name in "bc":
+        cluster.start(name, empty=True)
+    wait_until(lambda: "layout changes wait for d," in cluster.run("status").stdout)
+
+    refused = cluster.run("bucket", "recover", "--accept-data-loss", "--timeout-ms=300")
+    cluster.wait_until_down("d")
+    removed = cluster.run("remove", "d", "--yes", REMOVE_TIMEOUT)
+    done = cluster.run("bucket", "recover", "--accept-data-loss")
+
+    assert (refused.returncode, refused.stderr.split(": ")[-1]) == (1, "start, replace or remove d\n")
+    assert (removed.returncode, done.returncode) == (0, 0)
+    assert cluster.client().increment("k", bucket="stock") == 2
+
+
+@pytest.mark.slow
 def test_a_sole_survivor_serves_after_forced_removals_and_recovery(cluster):
     cluster.client().put("k", 1, bucket="stock")
     for name in "bc":
@@ -157,4 +179,4 @@ def test_recovery_does_not_begin_while_an_owner_is_down(scripted):
     done = scripted(voters(b=(2,), c=(2,), down="a")).run("bucket recover --accept-data-loss", node="b")
 
     assert done.returncode == 1
-    assert done.stderr == "zdynamo: recovery needs every remaining owner: start, replace or remove a\n"
+    assert done.stderr == "zdynamo: recovery needs nodes that are unavailable: start, replace or remove a\n"

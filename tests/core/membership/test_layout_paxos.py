@@ -16,7 +16,7 @@ from zdynamo.core.ring.layout import NUMBER_MAX, build_layout
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import GENERATIONS_PER_EPOCH, Constants, Layout, MemberView, NodeId
-from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, PaxosMessage
+from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutAccepted, LayoutPrepare, PaxosMessage
 from zdynamo.protocol.peer import Table
 
 CONSTANTS = Constants(PARTITIONS, 3, HASH_VERSION, 1)
@@ -288,6 +288,56 @@ def test_a_replaced_voter_that_still_runs_does_not_count():
         deliver_without_gossip(voters, "abc")
 
     assert (voters.number("a"), len(voters.decided[2])) == (1, 1)
+
+
+def test_late_votes_decide_nothing_after_their_proposer_has_served_a_recall():
+    """The proposer has no vote of its own to report, because it has promised a higher ballot."""
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+    voters.propose("e")
+    voters.on_message("e", "d", LayoutPrepare(2, Ballot(1, "~higher")))
+    while mail := next((each for each in voters.on_the_way if is_before_votes(*each)), None):
+        voters.on_the_way.remove(mail)
+        voters.on_message(mail[1], mail[0], mail[2])
+    late = [each for each in voters.on_the_way if isinstance(each[2], LayoutAccepted)]
+    voters.on_the_way.clear()
+    for name in "abc":
+        voters.lose_disk(name)
+    for _ in range(5):
+        voters.talk("abcde")
+
+    for sender, to, message in late:
+        voters.on_message(to, sender, message)
+
+    assert len(late) == 3
+    assert not any(each.is_recalling for each in voters.agreements.values())
+    assert list(voters.decided) == [1]
+
+
+def is_before_votes(sender, to, message):
+    return to != "d" and not isinstance(message, LayoutAccepted)
+
+
+@pytest.mark.parametrize("has_vote", [False, True])
+def test_a_recall_is_repeated_for_the_following_layout_only_if_it_finds_a_vote(has_vote):
+    voters = Voters("abcde", 1)
+    voters.talk("abcde")
+    if has_vote:
+        voters.on_message("b", "e", LayoutAccept(Ballot(1, "e"), build_layout(2, "rest", *places_of(voters))))
+    voters.lose_disk("a")
+    voters.talk("abcd")
+
+    while voters.number("a") == 1:
+        voters.propose("c")
+        deliver_without_gossip(voters, "bcd")
+        voters.clusters["a"].adopt_layout(voters.clusters["c"].layout)
+
+    assert voters.agreements["a"].is_recalling == has_vote
+
+
+def places_of(voters):
+    layout = voters.clusters["a"].layout
+    return layout.members, layout.places
 
 
 def ballots_in_flight(voters):

@@ -18,7 +18,7 @@ from zdynamo.core.membership.events import (
 from zdynamo.core.membership.gossip import CATCH_UPS_MAX, EXCHANGE_GAP_MIN_MS
 from zdynamo.core.membership.member_table import MEMBERS_MAX
 from zdynamo.core.membership.validation import LEAP_MAX
-from zdynamo.core.ring.layout import build_layout
+from zdynamo.core.ring.layout import NUMBER_MAX, build_layout
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.client import Refused, Topology
@@ -396,3 +396,11 @@ def test_a_node_does_not_join_with_an_invalid_layout() -> None:
     effects = a.step(SeedResponded("s:1", replace(cluster_with_data("s"), layout=layout_of("s", partitions=2))))
 
     assert (a.cluster, logged_events(effects)) == ("", ["seed.refused"])
+
+
+def test_the_end_of_a_recall_is_published():
+    saved = LoneMembership().membership.cluster.saved
+
+    node = LoneMembership(replace(saved, votes_forgotten_to=NUMBER_MAX))
+
+    assert [each.view.is_recalling for each in node.effects if isinstance(each, NewView)] == [True, False]

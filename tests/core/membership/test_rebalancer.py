@@ -8,7 +8,7 @@ from zdynamo.core.events import LogEvent, Send, Tick
 from zdynamo.core.membership.events import SavedMembership, StopNode
 from zdynamo.core.membership.membership import HAS_LEFT
 from zdynamo.core.membership.rebalancer import FULL_MS, STABLE_MS, TAKEOVER_MS, Obstacles
-from zdynamo.core.ring.layout import with_reads_moved
+from zdynamo.core.ring.layout import build_layout, with_reads_moved
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.cluster import Constants
@@ -164,6 +164,23 @@ def test_old_owners_receive_writes_until_those_with_the_old_layout_cannot_form_a
     a.run(5 * STABLE_MS, "d")
     early = a.proposed
     a.run(5 * STABLE_MS, "b", "d")
+
+    assert (early, a.proposed) == (False, True)
+
+
+def test_a_sole_owner_of_a_half_done_join_must_know_that_reads_have_moved() -> None:
+    """Its read quorum is one node, which need not overlap a write quorum of the new owners."""
+    members = tuple(member(node).in_layout for node in "abc")
+    readers = ((0, 1, 2),) * PARTITIONS
+    former_readers = ((1,),) + ((),) * (PARTITIONS - 1)
+    leaving = build_layout(5, "leaving", members, readers, former_readers)
+    constants = Constants(PARTITIONS, 3, HASH_VERSION, 1)
+    records = tuple(member(node) for node in "bc")
+    a = BootstrapNode(SavedMembership("a", "cluster", 1, constants, records, leaving), seeds=("s:1",))
+
+    a.run(5 * STABLE_MS, "c")
+    early = a.proposed
+    a.run(5 * STABLE_MS, "b", "c")
 
     assert (early, a.proposed) == (False, True)
 

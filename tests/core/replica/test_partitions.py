@@ -4,7 +4,7 @@ import pytest
 from support.nodes import layout_changing, placement_owning, view
 from support.records import record
 
-from zdynamo.core.replica.partitions import Partitions, Transfer
+from zdynamo.core.replica.partitions import KEY, Partitions, Transfer
 from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, NEW_OWNER, POWER_CUT, REPLACED_MEMBER
 from zdynamo.core.ring.layout import amended, at_rest, build_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
@@ -291,3 +291,13 @@ def test_lost_rounds_are_known_once_all_are_reported_even_after_a_restart() -> N
     store.commit()
 
     assert (known, forgotten, Partitions(store).trusts_round(99)) == (True, False, True)
+
+
+def test_a_loss_that_release_0_11_has_stored_as_tentative_stays_recorded():
+    """That release saved this state on a sole owner that had recovered during a join."""
+    store = MemoryStore()
+    store.put(KEY + bytes(2), bytes.fromhex("9d03a7736574746c6564a080c4000000c2a0cf000001a3185c5000c30000"))
+
+    partition = Partitions(store)[0]
+
+    assert (partition.round, partition.loss_at_ms, partition.is_unshared) == (3, 1_800_000_000_000, True)

@@ -56,7 +56,7 @@ def recover(
     else:
         show_line("no partition is known to need recovery" if missing.down else "no partition needs recovery")
     if missing.down:
-        note(f"owners are down in {counted(len(missing.down), 'partition')}: start {_unavailable_owners(snapshot)}")
+        note(f"owners are down in {counted(len(missing.down), 'partition')}: start {_missing_nodes(snapshot)}")
     if affected and not accept_data_loss:
         note("nothing was changed: pass --accept-data-loss to continue with the remaining data")
         raise typer.Exit(FAILED)
@@ -68,13 +68,13 @@ def _recover(client: "Client", snapshot: ClusterSnapshot, min_token: int, timeou
     Each request is based on a new snapshot, so recovery continues after a node restarts or the layout changes.
 
     Raises:
-        Refused: An owner is unavailable, or rejects the request.
+        Refused: A member that the recovery needs is unavailable, or rejects the request.
     """
     affected: set[int] = set()
     with progress_bar("recovering", unit="partitions") as update:
         while True:
-            if names := _unavailable_owners(snapshot):
-                raise Refused(f"recovery needs every remaining owner: start, replace or remove {names}")
+            if names := _missing_nodes(snapshot):
+                raise Refused(f"recovery needs nodes that are unavailable: start, replace or remove {names}")
             partitions = snapshot.missing_majorities().incomplete
             if not partitions and _has_one_layout(snapshot):
                 return sorted(affected)
@@ -115,5 +115,7 @@ def _owners(snapshot: ClusterSnapshot) -> list[MemberRecord]:
     return [member.record for member in snapshot.members if member.record.id in ids]
 
 
-def _unavailable_owners(snapshot: ClusterSnapshot) -> str:
-    return ", ".join(owner.name for owner in _owners(snapshot) if owner.id not in snapshot.descriptions)
+def _missing_nodes(snapshot: ClusterSnapshot) -> str:
+    """Return the names of the unavailable owners, and of the members that a layout change would wait for."""
+    missing = ({owner.id for owner in _owners(snapshot)} - snapshot.descriptions.keys()) | snapshot.awaited_members
+    return ", ".join(member.record.name for member in snapshot.members if member.record.id in missing)

@@ -99,7 +99,7 @@ class ReplicaHandlers(Component):
         is_dropping = buckets.dropping and buckets.is_dropping_key(message.key)  # The key may have been purged.
         if is_dropping or (buckets.register_buckets and buckets.is_linearizable_key(message.key)):
             return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=self._placement.layout))]
-        response = self._replica.read_for_peer(message.request, message.key, message.known)
+        response = self._replica.read_for_peer(message.request, message.key, self._placement, message.known)
         if len(response.record) <= SMALL_BYTES or self._deferred.budget.reserve(sender, len(response.record)):
             return [Send(sender, response, after=self._replica.store.syncs.unsynced.get(message.key, 0))]
         self._deferred.add(sender, message)

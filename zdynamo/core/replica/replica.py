@@ -158,7 +158,7 @@ class Replica:
         """Return True if reads in the key's bucket count this copy as settled, so that it can prove a key absent."""
         return partition.is_settled or (partition.has_stopped_waiting and not self.buckets.of_key(key).pr)
 
-    def read_for_peer(self, request: int, key: bytes, known: int = 0) -> ReplicaFetched:
+    def read_for_peer(self, request: int, key: bytes, placement: Placement, known: int = 0) -> ReplicaFetched:
         """Return a key's record and whether this node counts as a settled owner of the key.
 
         Omit the record if its digest equals `known`.
@@ -169,7 +169,10 @@ class Replica:
         partition = self.partitions[key[0] << 8 | key[1]]
         settled = partition.owned and self.is_trusted(partition, key)
         record = ((self.store.get(key) if settled else self._stored(key)) or b"")[BIRTH_BYTES:]
-        same, comparing = known != 0 and digest_of(record) == known, partition.state == "comparing" and partition.owned
+        same = known != 0 and digest_of(record) == known
+        comparing = (
+            partition.state == "comparing" and partition.owned and not placement.may_have_moved(partition.number)
+        )
         return ReplicaFetched(request, settled, partition.round, b"" if same else record, same, comparing)
 
     def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
@@ -179,7 +182,7 @@ class Replica:
             partition = self.partitions[number]
             if partition.owned and partition.state == "settled":  # The common case of `read_for_peer`.
                 return ReplicaFetched(0, True, partition.round, (self.store.get(key) or b"")[BIRTH_BYTES:])
-            return self.read_for_peer(0, key)
+            return self.read_for_peer(0, key, placement)
         if self.hints.backlogs and self.hints.targets_of(key):
             return ReplicaFetched(0, False, self.partitions.of(key).round, self.fetch(key))
         return None
