@@ -30,6 +30,7 @@ from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.checks.zones import ZoneObserver
 from zdynamo.simulation.disk import Disk, SimulatedStore
 from zdynamo.simulation.faults.clocks import MINORITY_CLOCKS, minority_clocks
+from zdynamo.simulation.faults.growth import JOIN_COPY, grow
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
 from zdynamo.simulation.faults.members import FAILED_JOINS
@@ -116,7 +117,23 @@ class Run(ABC):
         _time_fsyncs(simulation, plan, self.coverage)
         self._zones = self._place_in_sites()
         self._failed_join = self._plan_failed_join()
+        self._new_names = self._plan_growth()
         self._survivors: SurvivorsPhase | None = None
+
+    def _plan_growth(self) -> list[str]:
+        """Remove from `names`, and return, the nodes that start only with the workload."""
+        if self.plan.nodes or self.simulation.min_members > 1 or "join" not in self.plan.faults:
+            return []
+        names = self.names
+        founders = Random(f"founders of {self.plan.seed}").choice((1, 2, len(names) - 2, len(names)))
+        self.coverage["runs that begin below three nodes"] += founders <= 2
+        self.names = names[:founders]
+        return names[founders:]
+
+    def _grow(self) -> None:
+        """Start the nodes that `_plan_growth` has held back."""
+        random = Random(f"growth of {self.plan.seed}")
+        grow(self.faults, self._new_names, random, may_copy="old-copy" in self.plan.faults)
 
     def _plan_failed_join(self) -> str:
         """Return the failed join with which this seed's faults begin, or "". Such a run rolls back transfers early."""
@@ -219,6 +236,21 @@ class Run(ABC):
         self.faults.begin(for_ms)
         self.upgrade.begin(for_ms)
         self.backup.begin_after(for_ms // 3)
+
+    def _endure(self, name: str, kind: FaultKind) -> None:
+        """Inject one fault, and run until it ends."""
+        with suppress(FaultSkipped):
+            for_ms, end = self.faults.inject(name, kind)
+            self._run_for(for_ms)
+            end()
+
+    def _start_join_copy(self, converged: list[Audit]) -> bool:
+        """Start the copy from the cluster's growth, if any, once it has converged. Return True if it does so again."""
+        if self.faults.join_copy is None or self._has_lost_majority:  # [exemption: lost-majority]
+            return True
+        if self._until(converged, CONVERGENCE_MS):
+            self._endure(JOIN_COPY, self.faults.join_copy)
+        return not self.violations and self._until(converged, CONVERGENCE_MS)
 
     def _prepare_survivors(self) -> bool:
         """Store the keys of the probes, if this run will keep a node down. Return False after a violation."""

@@ -25,7 +25,7 @@ EARLY_RATIO = 0.3  # The share of the bootstrap node's backups that date from th
 RETRY_MS = 200  # Delay before a lane retries after a skipped fault.
 DATA_LOSSES = {  # The faults that can destroy a committed write on some disk.
     *("outage", "remove", "replace", "replaced-wakes", "site-loss", "lost-disk", "vote-and-lose-disk", "lost-majority"),
-    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "snapshot"),
+    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "join-copy", "snapshot"),
 }
 
 End = Callable[[], None]
@@ -79,11 +79,12 @@ class FaultSchedule:
         self.reversions: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
         self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
         self.early: dict[str, tuple[int, Disk]] = {}  # Disk snapshots taken under the first layout, with their times.
+        self.join_copy: FaultKind | None = None  # Starts a copy that a node made while the cluster grew.
         self.wrote_alone: set[str] = set()  # Zones that have acknowledged a write without another zone.
         self._kinds = list(kinds.items())  # A kind that is listed several times is more frequent.
         self.losses = losses
         self._lanes = lanes
-        self._pace = pace
+        self.pace = pace
         self.losing: set[str] = set()  # Nodes that an active fault causes to lose data.
         self.joined = 0  # The number of nodes added so far.
         self.leaving: set[str] = set()  # Nodes that are being decommissioned.
@@ -102,7 +103,7 @@ class FaultSchedule:
         """Inject faults for the next `for_ms` milliseconds."""
         self._until_ms = self.simulation.time_ms + for_ms
         for _ in range(self._lanes if self._kinds else 0):
-            self.simulation.at(self.simulation.time_ms + int(self.random.randrange(1_000) * self._pace), self._next)
+            self.simulation.at(self.simulation.time_ms + int(self.random.randrange(1_000) * self.pace), self._next)
         self._poll()
 
     def end_all(self) -> None:
@@ -243,7 +244,7 @@ class FaultSchedule:
         return [fault for fault in self.log if fault.name in DATA_LOSSES and fault.end_ms >= begin_ms]
 
     def span(self, low_ms: int, high_ms: int) -> int:
-        return int(self.random.randint(low_ms, high_ms) * self._pace)
+        return int(self.random.randint(low_ms, high_ms) * self.pace)
 
     def inject(self, name: str, kind: FaultKind) -> tuple[int, End]:
         """Start and log a fault. Return its usual duration, and the function that ends it. Raises FaultSkipped."""
