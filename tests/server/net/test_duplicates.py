@@ -61,6 +61,23 @@ def test_a_member_without_partitions_is_found_only_at_its_previous_address():
 
 
 @pytest.mark.parametrize(
+    ("seeds", "other_status", "is_refused"),
+    [("", "removed", False), ("itself", "removed", False), ("original", "removed", True), ("", "member", True)],
+)
+def test_only_a_sole_member_without_seeds_may_start_beside_its_original(seeds, other_status, is_refused):
+    with peer(own_id="me") as original:
+        addresses = {"itself": ME.addresses.client, "original": original.address}
+        me = replace(ME, addresses=Addresses(original.address, "", "", ""))
+        saved = replace(SAVED, records=(me, replace(ME, id="other", status=other_status)))
+
+        found = DuplicateSearch(saved, keys=(None,)).run(
+            [addresses[each] for each in seeds.split()], addresses["itself"]
+        )
+
+    assert (bool(found), bool(original.received)) == (is_refused, is_refused)
+
+
+@pytest.mark.parametrize(
     ("saved", "running", "is_copy"),
     [
         (SAVED, 7, True),
