@@ -74,20 +74,21 @@ def test_one_signal_ends_commands_whose_reader_has_stalled(monkeypatch):
         assert [process.wait(SETUP_MS / 1000) for process in stalled] == [130, 130, 130]
 
 
-def test_a_local_cluster_leaves_no_frozen_node_behind(tmp_path):
+def test_a_local_cluster_kills_a_frozen_node_and_reports_the_forced_exit(tmp_path):
     def has_exited():
         state = subprocess.run(["ps", "-ostat=", str(node["pid"])], capture_output=True, check=False).stdout
         return state.strip()[:1] in (b"", b"Z")
 
     port = free_ports(1)
     arguments = command("zdynamo", "local", "--json", "--nodes=1", f"--port={port}", f"--data={tmp_path}")
-    with subprocess.Popen(arguments, stdout=subprocess.PIPE) as local:
+    with subprocess.Popen(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as local:
         (node,) = json.loads(local.stdout.readline())["nodes"]
         os.kill(node["pid"], signal.SIGSTOP)
         try:
             local.terminate()
 
-            assert local.wait(SETUP_MS / 1000) == 0
+            assert local.wait(SETUP_MS / 1000) == 130
+            assert b"zdynamo: the cleanup was cut short 4 s after the signal" in local.stderr.read()
             wait_until(has_exited)
         finally:
             with suppress(ProcessLookupError):
