@@ -60,7 +60,7 @@ class ScriptedCluster:
                 return self._listed(request)
             case DescribeCluster():
                 return self._topology(request.request)
-        return replace(description("a" * 16), request=request.request)
+        return replace(description(f"{0:016x}"), request=request.request, cluster="one")
 
     def _topology(self, request: bytes) -> Topology:
         ids = {address: f"{number:016x}" for number, address in enumerate(self.addresses)}

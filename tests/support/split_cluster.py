@@ -25,7 +25,7 @@ class SplitCluster(ScriptedCluster):
         response = self.answer(request)
         if isinstance(response, NodeDescription):
             lost = PARTITIONS if me in self.cut_off else 0
-            return replace(response, counters={"linearizable.owners_down": lost} | self.counters)
+            return replace(response, id=f"{me:016x}", counters={"linearizable.owners_down": lost} | self.counters)
         if not isinstance(response, Topology):
             return response
         members = tuple(

@@ -36,7 +36,7 @@ class Single(Struct):
         """Send the request, or return False if the operation must use the key's queue. Raises: CommandError."""
         context, target = self.context, self.target
         clock = context.clock
-        if target in context.queues or not clock.is_confirmed():
+        if target in context.queues or not clock.is_current():
             return False
         if self.operation.writes:
             if self.operation.arguments[0].lower() in INCREMENTS:  # A native increment can fail and need the queue.

@@ -103,7 +103,7 @@ class Copier:
         return True
 
     async def _copy(self, scanned: list[bytes], changed: list[bytes]) -> None:
-        self._clock.refresh(monotonic.now_ms())
+        await self._clock.confirm()
         may_exist = set(changed)
         async for readings in self._reader.read(scanned + changed):
             writes = [write for reading in readings if (write := self._write_for(reading, may_exist))]
