@@ -245,6 +245,13 @@ def test_an_invalid_setting_is_named_as_given_with_exit_code_2(
             "set changes the members of a set: pass --add or --remove for each, or use put to store a value",
         ),
         (["bucket", "delete", "carts"], "unknown command bucket delete: use bucket drop"),
+        (["ping"], "unknown command ping: use health for the node on this machine, or members for any cluster"),
+        (["ttl", "k"], "unknown command ttl: use get KEY --json, which shows expires_ms"),
+        (["exists", "k"], "unknown command exists: use get KEY, which exits with 3 if there is no value"),
+        (["scan", "0"], "unknown command scan: use keys"),
+        (["info"], "unknown command info: use status"),
+        (["version"], "unknown command version: use --version"),
+        (["get", "--prefix", "k"], "no such option: --prefix: run zdynamo keys --prefix PREFIX | zdynamo get -"),
         (["get", "k", "--xyz"], "no such option: --xyz: see zdynamo get --help"),
         (
             ["put", "answer", "-42"],

@@ -63,12 +63,14 @@ def describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
 
 
 def _remedy_for_option(option: str, arguments: list[str], command: Any) -> str:
-    """Return the remedy for an unknown option that is probably data or a password, and otherwise an empty string."""
+    """Return the remedy for an unknown option that is data, a password or another tool's, or else an empty string."""
     takes_data = any(each.name in DATA_ARGUMENTS and each.param_type_name == "argument" for each in command.params)
     if PASSWORD_OPTION.match(option) and (option in arguments or option.startswith("--") or not takes_data):
         if command.name == "import" and option != "--token":
             return "put the password of Redis in REDISCLI_AUTH, and a user in the URL"
         return "to authenticate, put a token in ZDYNAMO_TOKEN"
+    if (command.name, option) == ("get", "--prefix"):  # As in etcdctl.
+        return "run zdynamo keys --prefix PREFIX | zdynamo get -"
     if option.startswith("--") or not takes_data:
         return ""
     known = {name for each in command.params for name in each.opts}
