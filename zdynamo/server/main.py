@@ -15,7 +15,7 @@ from zdynamo.security.tokens import VARIABLE
 from zdynamo.server.clock import TEST_CLOCK
 from zdynamo.server.log import Log, configure
 from zdynamo.server.server import Server
-from zdynamo.server.settings import sidecar_ports
+from zdynamo.server.settings import listening_host, sidecar_ports
 from zdynamo.server.supervisor import Program, Supervisor, listen, supervise
 from zdynamo.server.threads.router import NodeFailed
 from zdynamo.system.permissions import deny_others_new_files
@@ -75,7 +75,7 @@ def run_node(config: Config, wake: socket.socket, sidecars: Sidecars) -> int:
 
 def _listen(config: Config, stack: ExitStack) -> Sockets:
     """Listen on the port of each sidecar, until `stack` closes. Raises ConfigError."""
-    option, host = ("node.bind", config.node.bind) if config.node.bind else ("node.host", config.node.host)
+    option, host = listening_host(config)
     return {
         name: stack.enter_context(listen(option, host, f"node.{name}_port", port, is_redis=name == "redis"))
         for name, port in sidecar_ports(config).items()

@@ -28,6 +28,11 @@ def sidecar_ports(config: Config) -> dict[str, int]:
     return {name: port for name, port in ports.items() if port and "://" not in node.host}
 
 
+def listening_host(config: Config) -> tuple[str, str]:
+    """Return the setting that chooses the host to listen on, and that host."""
+    return ("node.bind", config.node.bind) if config.node.bind else ("node.host", config.node.host)
+
+
 def profile_of(config: Config, name: str, addresses: Addresses) -> Profile:
     cluster = config.cluster
     return Profile(

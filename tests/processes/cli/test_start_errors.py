@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from harness.cluster import kill, members_of, wait_until
 from support import secured
+from support.cli import as_text, zdynamo
 from support.processes import Nodes, sees_all_alive, wait_for_exit
 
 from zdynamo import Client
@@ -145,3 +146,43 @@ def test_a_data_directory_without_permission_names_the_remedy(tmp_path: Path, co
 
     assert (done.returncode, done.stderr.count("\n")) == (1, 1)
     assert f"chown -R {os.geteuid()} " in done.stderr
+
+
+def check(node: Child, tmp_path: Path, settings: str, *flags: str) -> subprocess.CompletedProcess[str]:
+    """Run `start --check` on a file, with the port and the data directory of a node."""
+    (tmp_path / "node.toml").write_text(settings)
+    place = f"--config={tmp_path}/node.toml", f"--port={node.port}", f"--data={node.data}"
+    return as_text(zdynamo("start", "--check", *place, *flags))
+
+
+@pytest.mark.parametrize(
+    ("flags", "output"), [((), "the configuration is valid\n"), (("--json",), '{"valid": true}\n')]
+)
+def test_the_check_accepts_the_settings_of_a_running_node(running: Child, tmp_path: Path, flags, output: str) -> None:
+    done = check(running, tmp_path, "quorum.r = 1", *flags)
+
+    assert (done.returncode, done.stdout, done.stderr, running.ended) == (0, output, "", None)
+
+
+def test_the_check_creates_no_data_directory(tmp_path: Path) -> None:
+    assert zdynamo("start", "--check", f"--data={tmp_path}/data").returncode == 0
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ("node.nmae = 'a'", "node.nmae is not a setting"),
+        ("node.bind = '*'", "not a loopback address"),
+        ("security.keys = ['missing.key']", "missing.key cannot be read"),
+        ("security.http_certificate = 'missing.pem'", "missing.pem cannot be used"),
+        ("node = {host = '192.0.2.1', insecure = true}", "node.host: 192.0.2.1:0 cannot be bound"),
+        ("node.connect_from = 'a..b'", "node.connect_from: the host a..b cannot be resolved"),
+        ("cluster.n = 5", "cluster.n is 5 here and 3 in the cluster"),
+    ],
+)
+def test_the_check_rejects_what_a_start_would(running: Child, tmp_path: Path, settings: str, cause: str) -> None:
+    done = check(running, tmp_path, settings)
+
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
+    assert cause in done.stderr

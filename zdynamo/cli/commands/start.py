@@ -1,5 +1,6 @@
 """The command `start`, which runs one node in the foreground."""
 
+import json
 import os
 from functools import partial
 from pathlib import Path
@@ -118,6 +119,7 @@ LogLevel = Annotated[
     Text, Option("--log-level", metavar="debug|info|warning|error", help="The lowest level logged. Default: info.")
 ]
 LogJson = Annotated[bool, Option("--json", help="Log JSON lines, even on a terminal.")]
+Check = Annotated[bool, Option("--check", help="Check the configuration and exit. The node may be running.")]
 
 
 def start(
@@ -147,11 +149,15 @@ def start(
     log_level: LogLevel = None,
     as_json: LogJson = False,
     stop_with_stdin: Annotated[bool, Option("--stop-with-stdin", hidden=True)] = False,
+    check: Check = False,
 ) -> None:
     """Run one node in the foreground, until Ctrl-C or SIGTERM.
 
     Without seeds, a new node bootstraps a cluster, unless an existing one contacts it. A new cluster accepts data once
     --min-members nodes have joined. Nodes that join later receive their share by rebalancing.
+
+    --check validates the settings, keys, certificate and hosts, also against the node's saved membership. It does not
+    test whether the ports are free or the data directory is writable.
 
     Example: zdynamo start --data data/a --min-members 3
 
@@ -176,6 +182,8 @@ def start(
         loaded = load(config, os.environ, flags, FLAGS)
         check_installed(loaded.tracing)
         read_keys(loaded.security.keys, "security.keys")
+        if check:
+            return _check(loaded, as_json=as_json)
     wake = signals()  # Installed early, because KeyboardInterrupt would leave the node partly initialized.
     use_one_malloc_arena()
     if stop_with_stdin:
@@ -185,6 +193,16 @@ def start(
     with as_usage(ConfigError):
         certificate = _certificate(loaded)
     raise typer.Exit(run_node(loaded, wake, partial(_sidecars, loaded, certificate)))
+
+
+def _check(config: "Config", *, as_json: bool) -> None:
+    """Complete the checks of a start, and report success. Raises ConfigError."""
+    from zdynamo.server.preflight import check_hosts, check_membership
+
+    _certificate(config)
+    check_hosts(config)
+    check_membership(config)
+    print(json.dumps({"valid": True}) if as_json else "the configuration is valid")
 
 
 def _certificate(config: "Config") -> tuple[str, ...]:
