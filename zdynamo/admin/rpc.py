@@ -5,6 +5,7 @@ import select
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import TypeVar
 
 import zmq
@@ -21,6 +22,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.protocol.codec import decode_answers, encode
+from zdynamo.protocol.identity import describe_failure, describe_other_node, is_status_of
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import Credential, own_credentials
 from zdynamo.system.connections import bound_silence
@@ -35,13 +37,23 @@ def topology_of(address: str, deadline_ms: int) -> Topology:
     return ask(address, lambda request: DescribeCluster(request, ""), Topology, deadline_ms)
 
 
-def is_running(member: MemberRecord, cluster: str, deadline_ms: int) -> bool:
-    """Return True if the member itself responds. Another node or a restored cluster may have its address."""
+def check_member(member: MemberRecord, cluster: str, deadline_ms: int) -> None:
+    """Raise Unreachable or Refused unless the member itself responds at its advertised address."""
+    address = member.addresses.client
     try:
-        node = ask(member.addresses.client, lambda request: DescribeNode(request, ""), NodeDescription, deadline_ms)
-    except (Unreachable, Refused):
-        return False
-    return (node.cluster, node.id) == (cluster, member.id)
+        status = ask(address, partial(DescribeNode, cluster="", is_brief=True), NodeDescription, deadline_ms)
+    except Unreachable as error:
+        raise Unreachable(describe_failure(error)) from None
+    if not is_status_of(status, cluster=cluster, node=member.id):
+        raise Unreachable(describe_other_node(address))
+
+
+def is_running(member: MemberRecord, cluster: str, deadline_ms: int) -> bool:
+    """Return True if the member itself responds."""
+    with suppress(Unreachable, Refused):
+        check_member(member, cluster, deadline_ms)
+        return True
+    return False
 
 
 def ask(address: str, build_request: Callable[[bytes], ClientRequest], kind: type[Answer], deadline_ms: int) -> Answer:

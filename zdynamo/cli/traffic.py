@@ -12,7 +12,7 @@ from zmq import ZMQError
 
 from zdynamo.admin.documents import member_document
 from zdynamo.admin.json_values import json_value
-from zdynamo.admin.rpc import ask
+from zdynamo.admin.rpc import ask, check_member
 from zdynamo.admin.snapshot import DOWN, by_name
 from zdynamo.backup.jsonl import json_line, text_line
 from zdynamo.console import one_line, short_bytes, short_count, show_json, show_line, show_table
@@ -96,6 +96,7 @@ def _sample_all(
         result: TrafficSampled | str = DOWN
         try:
             if member.state != "down":
+                check_member(member.record, topology.cluster, timeout_ms)
                 result = ask(member.record.addresses.client, request, TrafficSampled, duration_ms + timeout_ms)
         except (ZdynamoError, ZMQError, OSError) as error:
             result = one_line(error)

@@ -10,8 +10,9 @@ from zdynamo.admin.snapshot import responder_address
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.errors import NotAllowed, RequestError
+from zdynamo.errors import NotAllowed, RequestError, Unreachable
 from zdynamo.protocol.client import DescribeCluster, NodeDescription, Topology
+from zdynamo.protocol.identity import describe_other_node, is_status_of
 
 View = TypeVar("View")
 
@@ -35,7 +36,10 @@ async def topology_at(client: LoopClient, address: str, deadline_ms: int) -> Top
 async def view_at(client: LoopClient, address: str, deadline_ms: int) -> NodeView:
     """Return a node's topology and status. If `address` is empty, ask any node. Raises: RequestError."""
     topology = await topology_at(client, address, deadline_ms)
-    return NodeView(topology, await client.node_status(address or responder_address(topology), deadline_ms=deadline_ms))
+    status = await client.node_status(address or responder_address(topology), deadline_ms=deadline_ms)
+    if not is_status_of(status, cluster=topology.cluster, node=topology.answered_by):
+        raise Unreachable(describe_other_node(responder_address(topology)))
+    return NodeView(topology, status)
 
 
 async def topology_for(client: LoopClient, node: str, deadline_ms: int, *, first: str = "") -> Topology:

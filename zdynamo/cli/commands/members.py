@@ -26,12 +26,14 @@ from zdynamo.cli.options import (
     ZonesOption,
     check_addresses,
     connect,
+    find_member,
     find_members,
     node_arguments,
     require_confirmation,
     require_nodes,
 )
 from zdynamo.cli.rebalancing import STATUS_TIMEOUT_MS, note_on_interrupt, watch_rebalance
+from zdynamo.cli.snapshots import inspect_cluster
 from zdynamo.console import note, one_line, show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.plurals import counted
@@ -149,7 +151,7 @@ def remove(
     names = node_arguments(name, context)
     require_nodes(names, zones)
     with connect(nodes, timeout_ms) as client:
-        snapshot = take_snapshot(client, timeout_ms)
+        snapshot = inspect_cluster(client, timeout_ms)
         topology = snapshot.topology
         members = find_members(names, zones, topology)
         ids, removed = {member.record.id for member in members}, with_verb(members, "was removed", "were removed")
@@ -249,12 +251,13 @@ def _request_change(
 
 def _send_concurrently(requests: Sequence[ChangeMember], topology: Topology, timeout_ms: int) -> None:
     """Send the requests to the node that reported the topology. Raises: Refused, Unreachable."""
-    from zdynamo.admin.rpc import send_request
+    from zdynamo.admin.rpc import check_member, send_request
 
-    address = responder_address(topology)
+    responder = find_member(topology.answered_by, topology).record
+    check_member(responder, topology.cluster, timeout_ms)
 
     def send(request: ChangeMember) -> None:
-        response = send_request(address, lambda id: replace(request, request=id), timeout_ms)
+        response = send_request(responder.addresses.client, lambda id: replace(request, request=id), timeout_ms)
         if not isinstance(response, MemberChanged):
             raise Refused(getattr(response, "reason", str(response)))
 

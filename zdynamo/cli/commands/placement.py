@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from zdynamo.admin.plans import plan_conversion
-from zdynamo.admin.snapshot import responder_address, take_snapshot
+from zdynamo.admin.snapshot import responder_address
 from zdynamo.cli.commands.plan import show
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -19,6 +19,7 @@ from zdynamo.cli.options import (
     require_confirmation,
 )
 from zdynamo.cli.rebalancing import PROGRESS_POLL_SECONDS, note_on_interrupt, watch_rebalance
+from zdynamo.cli.snapshots import inspect_cluster
 from zdynamo.console import show_json, show_line
 from zdynamo.errors import Refused, Unreachable
 from zdynamo.plurals import counted
@@ -84,7 +85,7 @@ def show_placement(layout: Layout, *, as_json: bool) -> None:
 
 def _confirm(client: "Client", timeout_ms: int, *, yes: bool, as_json: bool) -> None:
     """Show the plan, and ask for confirmation. Raises: Refused, WrongUsage."""
-    snapshot = take_snapshot(client, timeout_ms)
+    snapshot = inspect_cluster(client, timeout_ms)
     if snapshot.topology.level.active < PLACEMENT_LEVEL:
         raise Refused(level_required("neighbour placement", PLACEMENT_LEVEL))
     plan = plan_conversion(snapshot)

@@ -8,7 +8,7 @@ from msgspec import to_builtins
 
 from zdynamo.admin.ownership import fewest_owners, target_owners
 from zdynamo.admin.rebalance import current_rebalance, summarize_rebalance
-from zdynamo.admin.snapshot import members_named, take_snapshot
+from zdynamo.admin.snapshot import members_named
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
@@ -21,6 +21,7 @@ from zdynamo.cli.options import (
     find_members,
     node_arguments,
 )
+from zdynamo.cli.snapshots import inspect_cluster
 from zdynamo.console import note, short_bytes, short_count, show_json, show_table
 from zdynamo.errors import Refused
 from zdynamo.plurals import counted, inflect
@@ -70,7 +71,7 @@ def plan(
     from zdynamo.admin.plans import plan_conversion, plan_rebalance
 
     with connect(nodes, timeout_ms) as client:
-        snapshot = take_snapshot(client, timeout_ms)
+        snapshot = inspect_cluster(client, timeout_ms)
     if zones and not change:
         raise typer.BadParameter("specify the change to preview, as in plan leave --zone NAME", param_hint="--zone")
     if zones and change == "join" and name.isdecimal() and not members_named(name, snapshot.topology):

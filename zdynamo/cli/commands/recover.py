@@ -9,6 +9,7 @@ from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.cli.commands.backup import MinTokenOption
 from zdynamo.cli.number_ranges import format_ranges
 from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, JsonOption, NodesOption, TimeoutOption, connect
+from zdynamo.cli.snapshots import inspect_cluster
 from zdynamo.console import FAILED, note, progress_bar, show_json, show_line
 from zdynamo.errors import Refused
 from zdynamo.plurals import counted
@@ -43,7 +44,7 @@ def recover(
     Example: zdynamo bucket recover; then: zdynamo bucket recover --accept-data-loss
     """
     with connect(nodes, timeout_ms) as client:
-        snapshot = take_snapshot(client, timeout_ms)
+        snapshot = inspect_cluster(client, timeout_ms)
         missing = snapshot.missing_majorities()
         affected = missing.incomplete
         if affected and accept_data_loss:

@@ -124,7 +124,9 @@ def _rebuild(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms
     with progress_bar("rebuilding Merkle trees", unit="partitions") as update:
         for start in chain([True], repeat(False)):
             request = partial(RebuildTrees, cluster=cluster, partition=partition, start=start)
-            responses = [_ask(each, request, RebuildProgress, timeout_ms) for each in repairs if not each.error]
+            responses = [
+                _ask(each, request, RebuildProgress, cluster, timeout_ms) for each in repairs if not each.error
+            ]
             built, total = sum(each.built for each in responses if each), sum(each.total for each in responses if each)
             update(total=total, completed=built)
             if built == total:
@@ -152,17 +154,20 @@ def _watch(repairs: list[NodeRepair], partition: int, cluster: str, timeout_ms: 
 
 def _poll(repair: NodeRepair, partition: int, cluster: str, timeout_ms: int) -> None:
     request = partial(Repair, cluster=cluster, partition=partition, run=repair.progress.run if repair.progress else 0)
-    repair.progress = _ask(repair, request, RepairProgress, timeout_ms) or repair.progress
+    repair.progress = _ask(repair, request, RepairProgress, cluster, timeout_ms) or repair.progress
 
 
-def _ask(repair: NodeRepair, request: Callable[[bytes], ClientRequest], kind: type[T], timeout_ms: int) -> T | None:
+def _ask(
+    repair: NodeRepair, request: Callable[[bytes], ClientRequest], kind: type[T], cluster: str, timeout_ms: int
+) -> T | None:
     """Return the node's response, or record why there is none."""
-    from zdynamo.admin.rpc import ask
+    from zdynamo.admin.rpc import ask, check_member
 
     if repair.member.state == "down":
         repair.error = "down"
         return None
     try:
+        check_member(repair.member.record, cluster, timeout_ms)
         return ask(repair.member.record.addresses.client, request, kind, timeout_ms)
     except ZdynamoError as error:
         repair.error = one_line(error)

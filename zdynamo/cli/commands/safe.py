@@ -8,7 +8,7 @@ from msgspec import to_builtins
 
 from zdynamo.admin.rebalance import join_names
 from zdynamo.admin.safety import SafetyViolation, find_violations, partitions_left_on_one_machine, surviving_replicas
-from zdynamo.admin.snapshot import ClusterSnapshot, expand_hosts, take_snapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, expand_hosts
 from zdynamo.admin.zones import colocated_partitions
 from zdynamo.cli.options import (
     DEFAULT_NODES,
@@ -22,6 +22,7 @@ from zdynamo.cli.options import (
     node_arguments,
     require_nodes,
 )
+from zdynamo.cli.snapshots import inspect_cluster
 from zdynamo.console import FAILED, note, show_json, show_line
 from zdynamo.plurals import counted
 from zdynamo.protocol.cluster import MemberView, NodeId
@@ -56,7 +57,7 @@ def safe(
     names = node_arguments(name, context)
     require_nodes(names, zones)
     with connect(nodes, timeout_ms) as client:
-        snapshot = take_snapshot(client, timeout_ms)
+        snapshot = inspect_cluster(client, timeout_ms)
     members = find_members(expand_hosts(names, snapshot.topology), zones, snapshot.topology)
     ids = {member.record.id for member in members}
     violations = find_violations(action, ids, snapshot)  # type: ignore[arg-type]

@@ -1,0 +1,28 @@
+"""Whether a member itself has responded at its advertised address.
+
+Another node can have that address: a local one if the caller uses a forwarded port, or one that has reused it. Nodes
+refuse most requests for another cluster, but they answer every `DescribeNode`, and no request names a node.
+"""
+
+from typing import TypeGuard
+
+from zdynamo.errors import DeadlineExceeded, RequestError, Unreachable
+from zdynamo.protocol.client import NodeDescription
+from zdynamo.protocol.cluster import NodeId
+
+NEEDS_ADDRESSES = "members must be reachable at their advertised addresses, not only through a forwarded port"
+
+
+def is_status_of(response: object, *, cluster: str, node: NodeId) -> TypeGuard[NodeDescription]:
+    """Return True if a response is this node's status. A restored cluster has the node IDs of its original."""
+    return isinstance(response, NodeDescription) and (response.cluster, response.id) == (cluster, node)
+
+
+def describe_other_node(address: str) -> str:
+    """Return the error message for a member at whose address another node has responded."""
+    return f"another node responds at {address}; {NEEDS_ADDRESSES}"
+
+
+def describe_failure(error: RequestError) -> str:
+    """Return the error message for a failed request to a member's advertised address."""
+    return f"{error}; {NEEDS_ADDRESSES}" if isinstance(error, Unreachable | DeadlineExceeded) else str(error)
