@@ -14,7 +14,7 @@ from support.split_cluster import split_cluster
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import DescribeNode, Mutate, NodeDescription
-from zdynamo.redis.database.clock import CURRENT_MS, ClusterClock
+from zdynamo.redis.database.clock import LATE_MS, MEASURE_MS, ClusterClock
 from zdynamo.redis.replies import OK
 
 DAY_MS = 86_400_000
@@ -46,8 +46,8 @@ def with_time(node: ScriptedNode, days: int, **fields: Any) -> None:
 
 def make_idle(clock: ClusterClock) -> None:
     """Age the last measurement, as a pause without commands would."""
-    clock._measure_at_ms -= CURRENT_MS
-    clock._current_until_ms -= CURRENT_MS
+    clock._measure_at_ms -= 2 * MEASURE_MS
+    clock._measured_at_ms -= 2 * MEASURE_MS
 
 
 def days_ahead(time_ms: int) -> int:
@@ -153,13 +153,26 @@ async def test_after_a_pause_a_ttl_starts_from_the_last_measurement_if_no_node_r
     assert (reply, days_ahead(put.expires_ms)) == (OK, 3)
 
 
+@in_event_loop
+async def test_the_commands_of_a_busy_gateway_do_not_wait_for_a_measurement(relay: Relay) -> None:
+    async with caller_of(relay) as caller:
+        relay.holds = lambda _: True
+        due_ms = caller.clock._measure_at_ms
+
+        for now_ms in range(due_ms, due_ms + 3 * MEASURE_MS, LATE_MS):
+            caller.clock.refresh(now_ms)
+
+        assert caller.clock.is_current()
+
+
 @pytest.mark.parametrize("responsive", range(3))
 @in_event_loop
 async def test_frozen_nodes_do_not_delay_the_measurement_after_a_pause(responsive: int) -> None:
     with split_cluster() as cluster:
         async with LoopClient(cluster.nodes[0].address) as client:
-            await client.topology()
             clock = ClusterClock(client, timeout_ms=DAY_MS)  # No request times out during the test.
+            with_time(cluster.nodes[responsive], days=0)
+            await clock.confirm()
             for node in cluster.nodes:
                 node.holds = lambda _, node=node: node is not cluster.nodes[responsive]
 

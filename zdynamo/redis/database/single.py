@@ -36,6 +36,7 @@ class Single(Struct):
         """Send the request, or return False if the operation must use the key's queue. Raises: CommandError."""
         context, target = self.context, self.target
         clock = context.clock
+        clock.refresh(now_ms())
         if target in context.queues or not clock.is_current():
             return False
         if self.operation.writes:
@@ -51,7 +52,6 @@ class Single(Struct):
         else:
             context.client.send(target.read(), context.timeout_ms, self._on_outcome)
         context.queues[target] = None
-        clock.refresh(now_ms())
         return True
 
     def _on_outcome(self, outcome: Outcome) -> None:
