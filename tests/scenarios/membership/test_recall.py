@@ -117,6 +117,23 @@ def test_the_status_names_the_member_that_layout_changes_wait_for():
     assert sim.client().put("k", "v")
 
 
+def test_the_status_names_a_live_member_that_cannot_save_its_promise():
+    sim = simulate(nodes=3, partitions=4)
+    store = sim.simulation.disks["c"].store
+    store.disk_space = "none"
+    sim.stop("a")
+    sim.simulation.disks["a"] = sim.simulation.disks["a"].copy()
+    sim.start("a")
+
+    sim.run(6_000)
+    while_full = describe(sim, "a").notices
+    store.disk_space = "enough"
+    sim.run(3_000)
+
+    assert any(notice.startswith("layout changes wait for c,") for notice in while_full)
+    assert "rebalance.awaits_members" not in describe(sim, "a").counters
+
+
 @pytest.mark.parametrize(
     "remedy",
     [

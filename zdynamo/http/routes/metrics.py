@@ -183,7 +183,7 @@ METRICS: dict[str, Metric] = {
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
     "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if leaving is blocked to preserve N replicas."),
     "rebalance.awaits_members": Metric(
-        "rebalance_awaits_members", "1 if this node may have lost the latest layout, and a member that it asks is down."
+        "rebalance_awaits_members", "1 if this node may lack the latest layout, and a member does not report its own."
     ),
     "partitions.quarantined": Metric("partitions_quarantined_total", "Stale partition copies that were quarantined."),
     "transfers.pages": Metric("transfer_pages_total", "Pages of records received in partition transfers."),
