@@ -1,14 +1,22 @@
 """The client in uWSGI's master, with a stand-in for the module `uwsgi`. `test_hosts.py` uses the real server."""
 
+import asyncio
 import os
+import socket
 import sys
 import threading
+import time
 from types import SimpleNamespace
+from uuid import uuid4
 
 import pytest
 from support.deadlines import SETUP_MS
+from support.local import local
 
+from zdynamo import AsyncClient, Client
 from zdynamo.client.api.steps import Pause
+from zdynamo.errors import Unreachable
+from zdynamo.system import resolver
 
 pytestmark = pytest.mark.zdynamo(nodes=1, partitions=1, buckets={"locks": {"consistency": "linearizable"}})
 
@@ -20,7 +28,7 @@ def db(zdynamo_cluster):
 
 @pytest.fixture
 def uwsgi(db, monkeypatch):
-    module = SimpleNamespace(worker_id=lambda: 0, masterpid=os.getpid)
+    module = SimpleNamespace(worker_id=lambda: 0, masterpid=os.getpid, numproc=2)
     monkeypatch.setitem(sys.modules, "uwsgi", module)
     return module
 
@@ -61,3 +69,72 @@ def test_the_process_that_becomes_the_first_worker_continues_on_its_io_thread(db
 
     assert db.get("count").value == 1
     assert db._driver()._thread.is_alive()
+
+
+@pytest.fixture(scope="module")
+def address():
+    with local("--memory", nodes=1) as cluster:
+        yield cluster.addresses[0].replace("127.0.0.1", "localhost")
+
+
+class FailingDns:
+    """A DNS server that never responds for `address`. The clock jumps to the end of each timeout."""
+
+    def __init__(self, monkeypatch):
+        self.address = f"{uuid4().hex}.invalid:7400"  # A process keeps the results of earlier tests.
+        self.timeouts = 0
+        self.skipped_ms = 0
+        read_clock = time.clock_gettime_ns
+        monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: read_clock(clock) + self.skipped_ms * 10**6)
+        monkeypatch.setattr(resolver, "getaddrinfo", self.getaddrinfo)
+
+    def getaddrinfo(self, name, *arguments):
+        if not self.address.startswith(name.decode()):
+            return socket.getaddrinfo(name, *arguments)
+        self.timeouts += 1
+        self.skipped_ms += 2 * SETUP_MS
+        raise socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution")
+
+
+@pytest.fixture
+def dns(monkeypatch):
+    return FailingDns(monkeypatch)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("order", [1, -1], ids=["last", "first"])
+@pytest.mark.parametrize("first_call", ["put", "update"])
+def test_a_lookup_that_times_out_fails_no_call_and_leaves_no_thread(address, uwsgi, dns, order, first_call):
+    before = set(threading.enumerate())
+    key = dns.address
+
+    with Client(*[address, dns.address][::order], deadline_ms=SETUP_MS) as db:
+        if first_call == "put":
+            db.put(key, 1)
+        else:
+            db.update(key, lambda _: 1)
+
+        assert db.get(key).value == 1
+        assert dns.timeouts == 1
+        assert set(threading.enumerate()) <= before
+
+
+@pytest.mark.slow
+def test_a_lookup_that_times_out_fails_no_asyncio_call(address, uwsgi, dns):
+    async def main():
+        async with AsyncClient(address, dns.address, deadline_ms=SETUP_MS) as db:
+            await db.update(dns.address, lambda _: 1)
+            return await db.get(dns.address)
+
+    assert asyncio.run(main()).value == 1
+    assert dns.timeouts == 1
+
+
+@pytest.mark.slow
+def test_a_lookup_that_timed_out_is_reported_and_later_repeated(uwsgi, dns):
+    for timeouts in 1, 2:
+        with Client(dns.address, deadline_ms=SETUP_MS) as db, pytest.raises(Unreachable, match="cannot resolve"):
+            db.get("key")
+        assert dns.timeouts == timeouts
+
+        dns.skipped_ms += 60 * SETUP_MS

@@ -11,9 +11,12 @@ from collections.abc import Callable, Iterable
 from contextlib import closing, suppress
 
 from msgspec import Struct
+from msgspec.structs import replace
 
+from zdynamo.system import monotonic
 from zdynamo.system.addresses import endpoint, has_name, joined, split
 from zdynamo.system.daemons import start_daemon
+from zdynamo.system.uwsgi import must_avoid_threads
 from zdynamo.system.waker import new_waker
 
 RETRY_S = 1.0  # Interval between lookups of a name whose node is unreachable.
@@ -23,6 +26,7 @@ GREETING = b"\xff"  # The first byte of the ZeroMQ handshake.
 IP_ADDRESSES_MAX = 8  # Per name. DNS servers rotate their records, so later lookups see the others.
 NAMES_MAX = 4_096  # Cached names. The least recently used is evicted.
 LOOK_UPS_MAX = 64  # Concurrent lookups, one thread each. Further names are resolved when next requested.
+REUSE_FACTOR = 10  # The result of a lookup that blocks its caller is reused for this many times the lookup's duration.
 
 LookUp = Callable[[str], Iterable[str]]  # Resolves a host, blocking. Raises OSError or ValueError.
 
@@ -42,6 +46,9 @@ class Name(Struct):
     ip_addresses: tuple[str, ...] = ()  # The last successful result, regardless of its age.
     problem: str = ""  # The error of the last lookup.
     looked_up_s: float = float("-inf")  # When the last lookup finished.
+
+
+_reusable: dict[str, tuple[Resolution, float]] = {}  # By address, a result of `_resolve_or_reuse` and its expiry time.
 
 
 def system_lookup(host: str) -> list[str]:
@@ -110,15 +117,31 @@ class NameResolver:
             return
         last = "".join(name.ip_addresses[:1])
 
-        def run() -> None:
-            self._completed.append(resolve(address, self._look_up, last, self._source))
+        def run(find: Callable[..., Resolution] = resolve) -> None:
+            self._completed.append(find(address, self._look_up, last, self._source))
             self._waker.wake()
 
         with suppress(RuntimeError):
             thread = start_daemon(run, f"look-up {address}")
             self._in_progress.add(address)
             if thread is None:  # The interpreter is shutting down, or this is uWSGI's master.
-                run()
+                run(_resolve_or_reuse)
+
+
+def resolve_in_advance(addresses: Iterable[str]) -> None:
+    """In uWSGI's master, where lookups block the caller, resolve the addresses before a deadline starts."""
+    if must_avoid_threads():
+        for address in filter(has_name, addresses):
+            _resolve_or_reuse(endpoint(address), system_lookup)
+
+
+def _resolve_or_reuse(address: str, look_up: LookUp, last: str = "", source: str = "") -> Resolution:
+    """Resolve an address like `resolve`, without repeating a slow lookup for every call."""
+    began_s = monotonic.now_s()
+    if address not in _reusable or _reusable[address][1] <= began_s:
+        found = resolve(address, look_up, last, source)
+        _reusable[address] = found, monotonic.now_s() + REUSE_FACTOR * (monotonic.now_s() - began_s)
+    return replace(_reusable[address][0])  # `poll` modifies its copy.
 
 
 def resolve(address: str, look_up: LookUp, last: str = "", source: str = "") -> Resolution:
