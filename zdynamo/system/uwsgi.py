@@ -18,11 +18,12 @@ _has_watch = threading.Event()
 
 
 def must_avoid_threads() -> bool:
-    """Return True in uWSGI's master, until a watch starts. Without a master, this applies to the import."""
+    """Return True in uWSGI's master, or before a server without one forks its workers, until a watch starts."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "masterpid") or _has_watch.is_set():  # A program can have its own uwsgi.py.
         return False
-    return uwsgi.worker_id() == 0 and uwsgi.masterpid() in (0, os.getpid())
+    is_parent: bool = uwsgi.masterpid() == os.getpid() if uwsgi.masterpid() else uwsgi.numproc > 1
+    return is_parent and uwsgi.worker_id() == 0
 
 
 def allow_threads_for_watch() -> None:

@@ -205,6 +205,14 @@ def test_a_watch_in_the_master_of_uwsgi_works_and_logs_one_warning(serve):
     assert site.log.read_text().count("lazy-apps") == 1
 
 
+@pytest.mark.parametrize(("processes", "warnings"), [(1, 0), (2, 1)])
+def test_without_a_master_a_watch_at_import_warns_only_if_uwsgi_forks(serve, processes, warnings):
+    with serve("uwsgi-without-master", "flags_at_import", f"--processes={processes}") as site:
+        wait_until(lambda: "imported" in site.log.read_text(), SETUP_MS / 1000)
+
+    assert site.log.read_text().count("lazy-apps") == warnings
+
+
 def test_a_program_with_its_own_module_named_uwsgi_can_make_calls(environment, tmp_path):
     (tmp_path / "uwsgi.py").write_text("from hosted import run; print(run())")
 
