@@ -4,10 +4,6 @@ import sys
 from contextlib import suppress
 
 
-def is_debugger_loaded() -> bool:
-    return "pydevd" in sys.modules
-
-
 def hide_from_debugger(thread: object) -> None:
     """Keep a thread running while the program is stopped. pydevd marks its own threads like this."""
     vars(thread).update(pydev_do_not_trace=True, is_pydev_daemon_thread=True)

@@ -170,7 +170,7 @@ def test_automatic_renewal_runs_after_each_third_of_the_ttl_and_retries_failures
     holder = Holder()
     lease = holder.acquire(GRANTED)
 
-    holder.run(holder.requests.keep_renewed(lease), (20, GRANTED), NO_QUORUM, UNKNOWN, GRANTED, TAKEN)
+    holder.run(holder.requests.keep_renewed(lease, lambda: True), (20, GRANTED), NO_QUORUM, UNKNOWN, GRANTED, TAKEN)
 
     assert [at_ms for at_ms, _ in holder.sent] == [0, 300, 600, 700, 800, 1_100]
     assert lease.remaining_ms == 0
@@ -271,7 +271,7 @@ def test_a_lost_lease_names_the_renewal_error_and_not_the_timeout_at_its_end():
     holder = Holder()
     lease = holder.acquire(GRANTED)
     timeout = DeadlinePassed(500, 1, "")
-    holder.run(holder.requests.keep_renewed(lease), Refused(ID, "the token has expired"), (500, timeout))
+    holder.run(holder.requests.keep_renewed(lease, lambda: True), Refused(ID, "the token has expired"), (500, timeout))
 
     with pytest.raises(errors.LockLost, match="the last renewal failed: the token has expired") as raised:
         holder.run(holder.requests.release(lease), NO_QUORUM)

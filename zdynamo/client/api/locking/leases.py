@@ -45,10 +45,6 @@ EXPIRED = "its lease expired before it was renewed"
 SUPERSEDED = "its key has expired, or another client has changed or deleted the key"
 
 
-def always() -> bool:
-    return True
-
-
 class Lease:
     """A holder's right to a lock. Invariant: once the lease has expired or ended, it never becomes valid again."""
 
@@ -98,7 +94,7 @@ class Acquisition(Struct):
     token: int = 0  # The result of that put, once it is known.
     lease: Lease | None = None
     pid: int | None = None  # The process that has yet to end the acquisition.
-    is_in_use: Callable[[], object] = always  # The result is false once the acquiring `with` block has ended.
+    is_in_use: Callable[[], object] = lambda: True  # The result is false once the acquiring `with` block has ended.
 
 
 class LockRequests:
@@ -214,7 +210,7 @@ class LockRequests:
         lease.valid_until_ms = max(lease.valid_until_ms or 0, sent_at_ms + self._ttl_ms)
         self._check(lease)
 
-    def keep_renewed(self, lease: Lease, is_in_use: Callable[[], object] = always) -> Steps:
+    def keep_renewed(self, lease: Lease, is_in_use: Callable[[], object]) -> Steps:
         """Renew a lease after each third of its TTL, until it is released, lost or no longer in use."""
         interval_ms = self._ttl_ms / RENEWALS_PER_TTL
         while (remaining_ms := lease.remaining_ms) and is_in_use():
