@@ -173,6 +173,7 @@ async def test_frozen_nodes_do_not_delay_the_measurement_after_a_pause(responsiv
             clock = ClusterClock(client, timeout_ms=DAY_MS)  # No request times out during the test.
             with_time(cluster.nodes[responsive], days=0)
             await clock.confirm()
+            await asyncio.gather(*clock._measurements.values())  # A late response would report the earlier time.
             for node in cluster.nodes:
                 node.holds = lambda _, node=node: node is not cluster.nodes[responsive]
 
