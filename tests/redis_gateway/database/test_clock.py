@@ -154,6 +154,19 @@ async def test_after_a_pause_a_ttl_starts_from_the_last_measurement_if_no_node_r
 
 
 @in_event_loop
+async def test_only_the_first_command_waits_while_no_node_reports_its_time(relay: Relay) -> None:
+    async with caller_of(relay) as caller:
+        describe_as(relay, wall_ms=0, latest_wall_ms=0)
+        await asyncio.gather(*caller.clock._measurements.values())
+        make_idle(caller.clock)
+        caller.clock._deadline_ms = 25
+
+        await caller.call("SET k v EX 9")
+
+        assert caller.clock.is_current()
+
+
+@in_event_loop
 async def test_the_commands_of_a_busy_gateway_do_not_wait_for_a_measurement(relay: Relay) -> None:
     async with caller_of(relay) as caller:
         relay.holds = lambda _: True

@@ -57,7 +57,6 @@ class Job(Struct, eq=False):
     scripts: int = 0  # The number of operations that are scripts.
     is_slow: bool = False  # The job has a script or many operations, so `RunBatch` must apply it.
     is_isolated: bool = False  # The job shared a write that was refused, and now runs alone.
-    has_awaited_time: bool = False  # If no node has reported the time meanwhile, the job uses the last measurement.
     is_finished: bool = False  # Unlike `future.done()`, this ignores cancellation.
 
     def finish(self, result: list[Reply] | CommandError | None) -> None:
@@ -170,10 +169,8 @@ class KeyQueue:
         context, batch = self._context, self._batch
         if not context.clock.is_current() and (timed := [job for job in batch if _must_await_time(job)]):
             yield context.clock.confirm()
-            for job in timed:
-                job.has_awaited_time = True
-                if not context.clock.is_confirmed():
-                    job.finish(CommandError(NO_TIME))
+            for job in () if context.clock.is_confirmed() else timed:
+                job.finish(CommandError(NO_TIME))
             return
         if any([job.writes for job in batch]):  # noqa: C419 - faster
             now_ms = context.clock.now_ms()
@@ -256,8 +253,7 @@ def time_for(state: State, clock: ClusterClock) -> int:
 
 
 def _must_await_time(job: Job) -> bool:
-    needs_time = job.scripts > 0 or any(uses_clock(operation.arguments) for operation in job.operations)
-    return needs_time and not job.has_awaited_time
+    return job.scripts > 0 or any(uses_clock(operation.arguments) for operation in job.operations)
 
 
 def _operations_of(jobs: list[Job]) -> list[Operation]:
