@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
-from support.redis_database import TIMEOUT_MS, Caller, Relay, caller_of
+from support.redis_database import TIMEOUT_MS, Caller, Relay, caller_of, reply_of
 from support.redis_gateway import WITHIN_S
 from support.redis_peers import Peer, in_event_loop, unbound_server
 from support.scripted_node import ScriptedCluster, ScriptedNode
@@ -16,6 +16,7 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import DescribeNode, Mutate, NodeDescription
 from zdynamo.redis.database.clock import LATE_MS, MEASURE_MS, ClusterClock
 from zdynamo.redis.replies import OK
+from zdynamo.system import monotonic
 
 DAY_MS = 86_400_000
 
@@ -164,6 +165,25 @@ async def test_only_the_first_command_waits_while_no_node_reports_its_time(relay
         await caller.call("SET k v EX 9")
 
         assert caller.clock.is_current()
+
+
+@in_event_loop
+async def test_the_wait_for_the_time_does_not_count_towards_the_timeout(relay: Relay) -> None:
+    async with caller_of(relay) as caller:
+        await caller.call("SET k v")
+        make_idle(caller.clock)
+        relay.holds = lambda request: type(request) is DescribeNode
+        futures = [caller.submit("EXPIRE k 500"), caller.submit("GET k")]
+        (queue,) = caller.database._context.queues.values()
+        jobs = [*queue._batch, *queue.jobs]
+        due_ms = [job.due_ms for job in jobs]
+        released_at_ms = monotonic.now_ms() + 20
+        relay.holds = lambda request: type(request) is DescribeNode and monotonic.now_ms() < released_at_ms
+
+        replies = [await reply_of(future) for future in futures]
+
+    assert replies == [1, b"v"]
+    assert all(job.due_ms >= before_ms + 20 for job, before_ms in zip(jobs, due_ms, strict=True))
 
 
 @in_event_loop

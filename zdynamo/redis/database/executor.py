@@ -57,8 +57,8 @@ class Database:
     ) -> "asyncio.Future[list[Reply] | None]":
         """Apply operations on one key atomically, after those that this token has already submitted for the key.
 
-        The future completes within the timeout. Its result is one reply per operation, or None if the key does not
-        meet the `condition`. Cancelling the future does not withdraw the operations.
+        The future completes within the timeout, plus any wait for the cluster's time. Its result is one reply per
+        operation, or None if the key does not meet the `condition`. Cancelling it does not withdraw the operations.
         """
         context, now_ms = self._context, monotonic.now_ms()
         job = Job(operations, condition, asyncio.get_running_loop().create_future(), now_ms + context.timeout_ms)

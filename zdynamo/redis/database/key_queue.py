@@ -87,8 +87,8 @@ class Context(Struct):
 class KeyQueue:
     """Serves one key until its queue is empty.
 
-    Jobs are ordered by deadline, and each step ends by the deadline of the first, so waiting jobs need no timers. The
-    steps form a generator, which costs less than a task.
+    Jobs are ordered by deadline, and each step ends by the deadline of the first, so waiting jobs need no timers. Only
+    the wait for the cluster's time has a separate limit. The steps form a generator, which costs less than a task.
     """
 
     __slots__ = ("_batch", "_conflicts", "_context", "_has_sent", "_latency_ms", "_steps", "_target", "_task", "jobs")
@@ -120,7 +120,7 @@ class KeyQueue:
         elif isinstance(step, int | float):
             asyncio.get_running_loop().call_later(min(step, left_ms) / 1000, self.resume)
         else:
-            self._task = asyncio.ensure_future(asyncio.wait_for(step, left_ms / 1000))
+            self._task = asyncio.ensure_future(step)
             self._task.add_done_callback(self.resume)
 
     def _abort(self, error: Exception) -> None:
@@ -168,10 +168,7 @@ class KeyQueue:
         """Try to execute the batch. Jobs that remain unfinished return to the queue."""
         context, batch = self._context, self._batch
         if not context.clock.is_current() and (timed := [job for job in batch if _must_await_time(job)]):
-            yield context.clock.confirm()
-            for job in () if context.clock.is_confirmed() else timed:
-                job.finish(CommandError(NO_TIME))
-            return
+            return (yield from self._await_time(timed))
         if any([job.writes for job in batch]):  # noqa: C419 - faster
             now_ms = context.clock.now_ms()
             if not self._conflicts and (delay_ms := context.hot_keys.delay_ms(self._hash(), now_ms)):
@@ -186,6 +183,18 @@ class KeyQueue:
                     return _fail_writes(batch, outcome)
         yield from self._read_and_write()
 
+    def _await_time(self, timed: list[Job]) -> Steps:
+        """Wait for the cluster's time, and extend each deadline by its job's wait. Without a time, `timed` fail."""
+        began_at_ms = monotonic.now_ms()
+        yield self._context.clock.confirm()
+        if not self._context.clock.is_confirmed():
+            for job in timed:
+                job.finish(CommandError(NO_TIME))
+            return
+        now_ms = monotonic.now_ms()
+        for job in (*self._batch, *self.jobs):
+            job.due_ms = min(job.due_ms + now_ms - began_at_ms, now_ms + self._context.timeout_ms)
+
     def _read_and_write(self) -> Steps:
         outcome = yield self._target.read()
         current, state = self._target.condition_in(outcome), state_in(outcome)
@@ -196,7 +205,8 @@ class KeyQueue:
             return self._extend_streak()
         if slow_batch := _select_slow_batch(jobs, value_bytes=len(outcome.siblings[0].value) if state else 0):
             jobs = slow_batch
-            task = yield self._context.run_batch(state, _operations_of(jobs), now_ms)
+            left_s = (self._batch[0].due_ms - monotonic.now_ms()) / 1000
+            task = yield asyncio.wait_for(self._context.run_batch(state, _operations_of(jobs), now_ms), left_s)
             try:
                 after, replies = _result_of(task)
             except CommandError as failure:
