@@ -33,11 +33,7 @@ def test_only_the_recovery_from_a_salvage_counts_as_repairing(counters, expected
 
 
 def test_only_members_that_share_a_partition_are_asked():
-    responses = {
-        "well": description("well"),
-        "repairing": description("repairing", **RECOVERING),
-        "refusing": Refused(b"", "no"),
-    }
+    responses = {"well": description(), "repairing": description(**RECOVERING), "refusing": Refused(b"", "no")}
     with ExitStack() as stack:
         addresses = {}
         for name, response in responses.items():
@@ -51,7 +47,7 @@ def test_only_members_that_share_a_partition_are_asked():
         records["removed"] = replace(records["removed"], status="removed")
         layout = layout_owned_by(("self", "well", "removed"), ("repairing", "refusing", "self"), ("well", "unrelated"))
 
-        health = ask_peers(SavedMembership("self", "c", records=tuple(records.values()), layout=layout), (OPEN,))
+        health = ask_peers(SavedMembership("self", records=tuple(records.values()), layout=layout), (OPEN,))
 
     assert health == {addresses["well"]: True, addresses["repairing"]: False, addresses["refusing"]: False}
 
@@ -62,24 +58,22 @@ def test_a_starting_peer_is_asked_again_until_the_deadline(monkeypatch, has_star
     if not has_started:
         monkeypatch.setattr(peer_health, "DEADLINE_MS", 20)
     starting = Refused(b"", STARTING, retry=True)
-    responses = iter([starting, starting, description("peer")] if has_started else [])
+    responses = iter([starting, starting, description()] if has_started else [])
 
     def respond(asked):
         return replace(next(responses, starting), request=asked.request)
 
     with ScriptedNode(ScriptedCluster(), respond) as node:
         peer = MemberRecord("peer", 1, "peer", 1, "", 0, Addresses(node.address, "", "", ""), "", 1)
-        health = ask_peers(
-            SavedMembership("self", "c", records=(peer,), layout=layout_owned_by(("self", "peer"))), (OPEN,)
-        )
+        health = ask_peers(SavedMembership("self", records=(peer,), layout=layout_owned_by(("self", "peer"))), (OPEN,))
 
     assert health == {node.address: has_started}
 
 
-@pytest.mark.parametrize("status", [description("other"), replace(description("peer"), cluster="other")])
-def test_another_node_at_the_address_of_a_peer_does_not_count_as_healthy(status):
+def test_a_peer_that_was_added_again_at_the_same_address_counts_as_healthy():
+    status = replace(description("new"), cluster="c")
     with ScriptedNode(ScriptedCluster(), lambda asked: replace(status, request=asked.request)) as node:
-        peer = MemberRecord("peer", 1, "peer", 1, "", 0, Addresses(node.address, "", "", ""), "", 1)
-        saved = SavedMembership("self", "c", records=(peer,), layout=layout_owned_by(("self", "peer")))
+        peer = MemberRecord("old", 1, "peer", 1, "", 0, Addresses(node.address, "", "", ""), "", 1)
+        saved = SavedMembership("self", "c", records=(peer,), layout=layout_owned_by(("self", "old")))
 
-        assert ask_peers(saved, (OPEN,)) == {node.address: False}
+        assert ask_peers(saved, (OPEN,)) == {node.address: True}
