@@ -9,7 +9,7 @@ from support.nodes import LoneNode, request_id, responses, view
 from support.scripted_members import ANY_ID, at_level
 from support.snapshots import description, snapshot
 
-from zdynamo.protocol.client import Compact, CompactionProgress, Refused
+from zdynamo.protocol.client import Compact, CompactionProgress, DescribeNode, Refused
 from zdynamo.protocol.levels import NEWEST, FeatureLevel
 
 
@@ -91,3 +91,11 @@ def test_a_node_that_refuses_does_not_stop_the_others(scripted):
     assert [each["error"] for each in json.loads(done.stdout)] == [
         f"{id}:client refused the request: busy" for id in "abc"
     ]
+
+
+def test_each_member_is_identified_once(scripted):
+    cluster = compacting(scripted)
+
+    cluster.run("compact")
+
+    assert [id for id, request in cluster.received(DescribeNode) if not request.cluster] == ["a", "b", "c"]

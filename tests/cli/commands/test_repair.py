@@ -11,7 +11,15 @@ from support.snapshots import description, snapshot
 
 from zdynamo.cli.commands.repair import ALL, NodeRepair, progress_of, targets
 from zdynamo.errors import Refused
-from zdynamo.protocol.client import DescribeCluster, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
+from zdynamo.protocol.client import (
+    DescribeCluster,
+    DescribeNode,
+    RebuildProgress,
+    RebuildTrees,
+    Repair,
+    RepairProgress,
+    Topology,
+)
 from zdynamo.protocol.internal import View
 
 
@@ -136,3 +144,11 @@ def test_a_command_above_the_feature_level_names_the_upgrade(scripted, line, lev
 
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.endswith("run zdynamo upgrade finalize\n")
+
+
+def test_each_member_is_identified_once(scripted):
+    cluster = repairing(scripted)
+
+    cluster.run("repair --rebuild")
+
+    assert [id for id, request in cluster.received(DescribeNode) if not request.cluster] == ["a", "b", "c"]

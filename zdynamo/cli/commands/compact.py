@@ -98,7 +98,8 @@ def _compact(member: MemberView, cluster: str, timeout_ms: int) -> CompactionRes
 def _request(node: MemberRecord, cluster: str, timeout_ms: int, *, start: bool) -> CompactionProgress:
     from zdynamo.admin.rpc import ask, check_member
 
-    check_member(node, cluster, timeout_ms)
+    if start:
+        check_member(node, cluster, timeout_ms)
     return ask(node.addresses.client, lambda request: Compact(request, cluster, start), CompactionProgress, timeout_ms)
 
 

@@ -52,6 +52,7 @@ class NodeRepair(Struct):
     member: MemberView
     progress: RepairProgress | None = None
     error: str = ""  # The reason why polling stopped.
+    is_identified: bool = False  # The member itself has responded at its address.
 
     @property
     def is_finished(self) -> bool:
@@ -167,7 +168,9 @@ def _ask(
         repair.error = "down"
         return None
     try:
-        check_member(repair.member.record, cluster, timeout_ms)
+        if not repair.is_identified:
+            check_member(repair.member.record, cluster, timeout_ms)
+            repair.is_identified = True
         return ask(repair.member.record.addresses.client, request, kind, timeout_ms)
     except ZdynamoError as error:
         repair.error = one_line(error)
