@@ -164,6 +164,17 @@ def test_the_check_accepts_the_settings_of_a_running_node(running: Child, tmp_pa
     assert (done.returncode, done.stdout, done.stderr, running.ended) == (0, output, "", None)
 
 
+@pytest.mark.parametrize("data", ["file", "file/data", "dangling"])
+def test_the_check_rejects_a_data_path_that_cannot_be_a_directory(tmp_path: Path, data: str) -> None:
+    (tmp_path / "file").touch()
+    (tmp_path / "dangling").symlink_to(tmp_path / "missing")
+
+    done = as_text(zdynamo("start", "--check", f"--data={tmp_path / data}"))
+
+    assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
+    assert f"{tmp_path / Path(data).parts[0]} is not a directory" in done.stderr
+
+
 def test_the_check_creates_no_data_directory(tmp_path: Path) -> None:
     assert zdynamo("start", "--check", f"--data={tmp_path}/data").returncode == 0
     assert not (tmp_path / "data").exists()
@@ -179,6 +190,7 @@ def test_the_check_creates_no_data_directory(tmp_path: Path) -> None:
         ("node = {host = '192.0.2.1', insecure = true}", "node.host: 192.0.2.1:0 cannot be bound"),
         ("node.connect_from = 'a..b'", "node.connect_from: the host a..b cannot be resolved"),
         ("cluster.n = 5", "cluster.n is 5 here and 3 in the cluster"),
+        ("tracing = {exporter = 'otlp', endpoint = 'http://[::1'}", "OpenTelemetry cannot be set up"),
     ],
 )
 def test_the_check_rejects_what_a_start_would(running: Child, tmp_path: Path, settings: str, cause: str) -> None:

@@ -157,7 +157,8 @@ def start(
     --min-members nodes have joined. Nodes that join later receive their share by rebalancing.
 
     --check validates the settings, keys, certificate and hosts, also against the node's saved membership. It does not
-    test whether the ports are free or the data directory is writable.
+    open the store, or test whether the ports are free or whether the data directory is writable. A mistyped data path
+    passes, because it looks like a new node's.
 
     Example: zdynamo start --data data/a --min-members 3
 
@@ -197,11 +198,10 @@ def start(
 
 def _check(config: "Config", *, as_json: bool) -> None:
     """Complete the checks of a start, and report success. Raises ConfigError."""
-    from zdynamo.server.preflight import check_hosts, check_membership
+    from zdynamo.server.preflight import check_start
 
     _certificate(config)
-    check_hosts(config)
-    check_membership(config)
+    check_start(config)
     print(json.dumps({"valid": True}) if as_json else "the configuration is valid")
 
 
