@@ -9,18 +9,29 @@ from support.cli import as_text, zdynamo
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.redis_peers import in_event_loop
+from support.scripted_members import ANY_ID, ScriptedMembers, at_level
 from support.scripted_node import ScriptedCluster, ScriptedNode
+from support.snapshots import description, snapshot
 
-from zdynamo.admin.rpc import check_member, topology_of
+from zdynamo.admin.rpc import topology_of
 from zdynamo.client.api import bulk_delete
 from zdynamo.client.io.loop import LoopClient
+from zdynamo.devtools import load
 from zdynamo.errors import Unreachable
 from zdynamo.gateway.views import view_at
-from zdynamo.protocol.client import NodeDescription, Topology
+from zdynamo.protocol.client import (
+    BucketsMeasured,
+    Compact,
+    CompactionProgress,
+    DescribeNode,
+    MeasureBuckets,
+    NodeDescription,
+    Topology,
+)
 from zdynamo.protocol.levels import NEWEST_LEVEL, FeatureLevel
 
 DAY_MS = 86_400_000
-CAUSE = "members must be reachable at their advertised addresses"
+HINT = "if you use a forwarded port, connect from a machine that reaches the members' advertised addresses"
 CLUSTER_COMMANDS = ["safe stop b", "bucket list --all", "dump --all", "backup {folder}"]
 REPORTS = ["status", "upgrade status", "plan join 1", "bucket recover"]
 NODE_COMMANDS = ["compact a", "repair a", "repair a --rebuild", "leave b --fewer-copies"]
@@ -65,21 +76,21 @@ def test_status_shows_no_figures_of_another_node(run, remote, other_node):
     a, b = json.loads(run("status --json").stdout)
 
     assert (a["store"], b["error"]) == (None, None)
-    assert a["error"].startswith(f"another node responds at {remote.address('a')}; {CAUSE}")
+    assert a["error"] == f"another node responds at {remote.address('a')}"
 
 
 @pytest.mark.parametrize("line", CLUSTER_COMMANDS + NODE_COMMANDS)
 def test_a_command_fails_if_another_node_has_a_members_address(run, other_node, line):
     done = run(line)
 
-    assert done.returncode and CAUSE in done.stderr
+    assert done.returncode and done.stderr.count(HINT) == 1
 
 
 @pytest.mark.parametrize("line", CLUSTER_COMMANDS)
 def test_a_command_that_cannot_reach_an_advertised_address_says_so(run, line):
     done = run(line)
 
-    assert done.returncode and CAUSE in done.stderr
+    assert done.returncode and done.stderr.count(HINT) == 1
 
 
 @pytest.mark.parametrize("line", [*REPORTS, pytest.param("top --keys --once", marks=pytest.mark.slow)])
@@ -89,12 +100,30 @@ def test_a_report_says_why_it_lacks_a_member(run, other_node, line):
     assert "another node responds at" in done.stdout + done.stderr
 
 
-def test_a_request_to_one_member_names_the_advertised_address_after_a_timeout(remote):
-    topology = topology_of(remote.forwarded, SETUP_MS)
-    a = next(member.record for member in topology.members if member.record.name == "a")
+@pytest.mark.parametrize("line", ["status", "safe stop a", "bucket list --all", "repair", "compact"])
+@pytest.mark.parametrize(("down", "hints"), [("", 1), ("bc", 0)])
+def test_the_hint_is_printed_once_and_only_for_members_that_are_not_down(line, down, hints):
+    state = at_level(NEWEST_LEVEL, snapshot(*map(description, "abc"), down=down))
+    measured = BucketsMeasured(
+        request=ANY_ID, scan=1, done=True, partitions=tuple(range(len(state.topology.owners))), r=2
+    )
+    with ScriptedMembers(state) as cluster:
+        cluster.responses[DescribeNode] = lambda *_: state.descriptions["a"]
+        cluster.responses[Compact] = lambda *_: CompactionProgress(ANY_ID, True, 1, 1, 1024, "")
+        cluster.responses[MeasureBuckets] = lambda *_: measured
 
-    with pytest.raises(Unreachable, match=f"did not respond .*; {CAUSE}"):
-        check_member(a, topology.cluster, deadline_ms=1)
+        done = cluster.run(line)
+
+    assert (done.stdout + done.stderr).count("forwarded port") == hints
+
+
+def test_a_benchmark_whose_first_puts_get_no_response_gives_the_hint(remote, monkeypatch):
+    monkeypatch.setattr(load, "LATE_SECONDS", -load.DEADLINE_MS / 1000)
+    topology = topology_of(remote.forwarded, SETUP_MS)
+    only_a = replace(topology, members=tuple(each for each in topology.members if each.record.name == "a"))
+
+    with load.LoadGenerator(only_a, keys=1, value_bytes=1) as generator, pytest.raises(load.WarmUpFailed, match=HINT):
+        generator.fill()
 
 
 @in_event_loop

@@ -22,7 +22,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.cluster import MemberRecord
 from zdynamo.protocol.codec import decode_answers, encode
-from zdynamo.protocol.identity import describe_failure, describe_other_node, is_status_of
+from zdynamo.protocol.identity import describe_other_node, is_status_of
 from zdynamo.security.curve import set_curve_client
 from zdynamo.security.tokens import Credential, own_credentials
 from zdynamo.system.connections import bound_silence
@@ -40,10 +40,7 @@ def topology_of(address: str, deadline_ms: int) -> Topology:
 def check_member(member: MemberRecord, cluster: str, deadline_ms: int) -> None:
     """Raise Unreachable or Refused unless the member itself responds at its advertised address."""
     address = member.addresses.client
-    try:
-        status = ask(address, partial(DescribeNode, cluster="", is_brief=True), NodeDescription, deadline_ms)
-    except Unreachable as error:
-        raise Unreachable(describe_failure(error)) from None
+    status = ask(address, partial(DescribeNode, cluster="", is_brief=True), NodeDescription, deadline_ms)
     if not is_status_of(status, cluster=cluster, node=member.id):
         raise Unreachable(describe_other_node(address))
 

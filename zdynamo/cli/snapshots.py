@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from zdynamo.admin.snapshot import DOWN, ClusterSnapshot, take_snapshot
+from zdynamo.admin.snapshot import ClusterSnapshot, take_snapshot
 from zdynamo.console import note
 
 if TYPE_CHECKING:
@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 def inspect_cluster(client: "Client", timeout_ms: int) -> ClusterSnapshot:
     """Take a snapshot, and print why live members are missing from it. The command treats them as unavailable."""
     snapshot = take_snapshot(client, timeout_ms)
-    for member in snapshot.members:
-        if snapshot.errors.get(member.record.id, DOWN) != DOWN:
-            note(f"{member.record.name}: {snapshot.errors[member.record.id]}")
+    for line in snapshot.notices(snapshot.unreachable(snapshot.members)):
+        note(line)
     return snapshot

@@ -15,10 +15,11 @@ from zdynamo.admin.json_values import json_value
 from zdynamo.admin.rpc import ask, check_member
 from zdynamo.admin.snapshot import DOWN, by_name
 from zdynamo.backup.jsonl import json_line, text_line
-from zdynamo.console import one_line, short_bytes, short_count, show_json, show_line, show_table
+from zdynamo.console import note, one_line, short_bytes, short_count, show_json, show_line, show_table
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import SampleTraffic, Topology, TrafficSampled
 from zdynamo.protocol.cluster import MemberView, NodeId
+from zdynamo.protocol.identity import FORWARDING_HINT
 from zdynamo.protocol.levels import TRAFFIC_LEVEL, level_required
 from zdynamo.system.daemons import start_daemon
 
@@ -53,7 +54,7 @@ def show_traffic(topology: Topology, bucket: str | None, duration_ms: int, timeo
     results = _sample_all(topology, bucket, duration_ms, timeout_ms)
     samples = [result for result in results.values() if isinstance(result, TrafficSampled)]
     if not samples:
-        raise Refused(f"no node has returned a sample: {results[topology.answered_by]}")
+        raise Refused(f"no node has returned a sample: {results[topology.answered_by]}; {FORWARDING_HINT}")
     tables = {table: busiest(samples, table) for table in NAME_FIELDS}
     silent = [(each, result) for each in by_name(topology) if isinstance(result := results[each.record.id], str)]
     if as_json:
@@ -66,6 +67,8 @@ def show_traffic(topology: Topology, bucket: str | None, duration_ms: int, timeo
         show_line("")
     for member, reason in silent:
         show_line(f"{member.record.name} is not included: {reason}")
+    if any(reason != DOWN for _, reason in silent):
+        note(FORWARDING_HINT)
 
 
 def busiest(samples: Iterable[TrafficSampled], table: str) -> list[Rates]:

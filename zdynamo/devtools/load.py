@@ -37,6 +37,7 @@ from zdynamo.protocol.client import (
     Topology,
 )
 from zdynamo.protocol.codec import decode_answers
+from zdynamo.protocol.identity import FORWARDING_HINT
 from zdynamo.system.connections import is_readable
 
 BUCKET = "bench"
@@ -139,7 +140,8 @@ class LoadGenerator(AbstractContextManager["LoadGenerator"]):
         first = min(FILL_IN_FLIGHT, len(self._keys))
         errors = Counter(self.measure("put", first, requests=first).errors)
         if errors.total() == first:
-            raise WarmUpFailed(f"the first {first} puts all failed: {', '.join(errors)}")
+            hint = f"; {FORWARDING_HINT}" if "no answer" in errors else ""
+            raise WarmUpFailed(f"the first {first} puts all failed: {', '.join(errors)}{hint}")
         if others := len(self._keys) - first:
             errors.update(self.measure("put", FILL_IN_FLIGHT, requests=others).errors)
         self.measure("get", FILL_IN_FLIGHT, requests=len(self._keys))

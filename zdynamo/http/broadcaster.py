@@ -21,7 +21,6 @@ from zdynamo.gateway.views import topology_for
 from zdynamo.http.framework.problems import Problem
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import MemberView
-from zdynamo.protocol.identity import describe_failure
 
 STREAMS_MAX = 32  # Maximum open streams per process.
 PEER_STREAMS_MAX = 16  # Maximum open streams per client address.
@@ -132,7 +131,7 @@ class Broadcaster:
                 layout = self._update_events(await self._poll())
             except RequestError as error:
                 self._source = self._node
-                self._event = _event("silent", {"at_ms": _wall_ms(), "error": _one_line(str(error))})
+                self._event = _event("silent", {"at_ms": _wall_ms(), "error": _one_line(error)})
             for subscriber in self._subscribers:
                 subscriber.offer(self._event, layout)
             due_s = max(due_s + INTERVAL_S, loop.time())
@@ -161,7 +160,7 @@ class Broadcaster:
         try:
             return await self._client.node_status(member.record.addresses.client, deadline_ms=STATUS_TIMEOUT_MS)
         except RequestError as error:
-            return _one_line(describe_failure(error))
+            return _one_line(error)
 
 
 def _event(name: str, document: dict[str, Any]) -> bytes:
@@ -169,8 +168,8 @@ def _event(name: str, document: dict[str, Any]) -> bytes:
     return b"event: " + name.encode() + b"\ndata: " + msgspec.json.encode(document) + b"\n\n"
 
 
-def _one_line(text: str) -> str:
-    return " ".join(text.split())
+def _one_line(error: RequestError) -> str:
+    return " ".join(str(error).split())
 
 
 def _wall_ms() -> int:

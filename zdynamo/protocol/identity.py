@@ -6,11 +6,11 @@ refuse most requests for another cluster, but they answer every `DescribeNode`, 
 
 from typing import TypeGuard
 
-from zdynamo.errors import DeadlineExceeded, RequestError, Unreachable
 from zdynamo.protocol.client import NodeDescription
 from zdynamo.protocol.cluster import NodeId
 
-NEEDS_ADDRESSES = "members must be reachable at their advertised addresses, not only through a forwarded port"
+# A command prints this once, and only if a member that it could not reach is not down.
+FORWARDING_HINT = "if you use a forwarded port, connect from a machine that reaches the members' advertised addresses"
 
 
 def is_status_of(response: object, *, cluster: str, node: NodeId) -> TypeGuard[NodeDescription]:
@@ -20,9 +20,4 @@ def is_status_of(response: object, *, cluster: str, node: NodeId) -> TypeGuard[N
 
 def describe_other_node(address: str) -> str:
     """Return the error message for a member at whose address another node has responded."""
-    return f"another node responds at {address}; {NEEDS_ADDRESSES}"
-
-
-def describe_failure(error: RequestError) -> str:
-    """Return the error message for a failed request to a member's advertised address."""
-    return f"{error}; {NEEDS_ADDRESSES}" if isinstance(error, Unreachable | DeadlineExceeded) else str(error)
+    return f"another node responds at {address}"

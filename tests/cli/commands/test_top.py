@@ -11,6 +11,7 @@ from zdynamo.admin.snapshot import ClusterSnapshot, snapshot_of
 from zdynamo.cli.commands import status, top
 from zdynamo.console import short_bytes, short_count, short_duration, short_latency
 from zdynamo.protocol.client import NodeDescription
+from zdynamo.protocol.identity import FORWARDING_HINT
 from zdynamo.protocol.statistics import HintsHeld, RoundTrip
 
 HELD = (HintsHeld("c", 12_345, 2**20, 90_000),)
@@ -131,7 +132,7 @@ def test_an_unresponsive_node_has_the_same_json_fields() -> None:
 def test_the_error_of_an_unresponsive_member_is_shown_unless_it_is_down() -> None:
     shown = snapshot(description("a"), "silent", "down", down="c")
 
-    assert shown.notices(shown.members) == ["b: silent"]
+    assert shown.notices(shown.members) == ["b: silent", FORWARDING_HINT]
 
 
 def test_status_has_a_row_for_each_node() -> None:

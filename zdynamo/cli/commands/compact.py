@@ -31,6 +31,7 @@ from zdynamo.console import (
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.client import Compact, CompactionProgress
 from zdynamo.protocol.cluster import MemberRecord, MemberView
+from zdynamo.protocol.identity import FORWARDING_HINT
 from zdynamo.protocol.request_types import REQUEST_TYPES
 
 POLL_S = 0.2
@@ -112,3 +113,5 @@ def _show(results: list[tuple[MemberView, CompactionResult]]) -> None:
     for member, result in results:
         if result.error:
             note(f"{member.record.name}: {result.error}")
+    if any(member.state != "down" and result.bytes_before is None for member, result in results):
+        note(FORWARDING_HINT)

@@ -39,6 +39,7 @@ from zdynamo.errors import Refused, Unreachable
 from zdynamo.plurals import counted
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Topology
 from zdynamo.protocol.cluster import MemberView, NodeId
+from zdynamo.protocol.identity import FORWARDING_HINT
 
 if TYPE_CHECKING:
     from zdynamo.client import Client
@@ -254,7 +255,10 @@ def _send_concurrently(requests: Sequence[ChangeMember], topology: Topology, tim
     from zdynamo.admin.rpc import check_member, send_request
 
     responder = find_member(topology.answered_by, topology).record
-    check_member(responder, topology.cluster, timeout_ms)
+    try:
+        check_member(responder, topology.cluster, timeout_ms)
+    except Unreachable as error:  # `remove` has already printed the hint.
+        raise (error if requests[0].wish == "remove" else Unreachable(f"{error}; {FORWARDING_HINT}")) from None
 
     def send(request: ChangeMember) -> None:
         response = send_request(responder.addresses.client, lambda id: replace(request, request=id), timeout_ms)

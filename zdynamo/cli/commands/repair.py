@@ -26,6 +26,7 @@ from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.plurals import counted
 from zdynamo.protocol.client import ClientRequest, RebuildProgress, RebuildTrees, Repair, RepairProgress, Topology
 from zdynamo.protocol.cluster import MemberView
+from zdynamo.protocol.identity import FORWARDING_HINT
 from zdynamo.protocol.levels import REBUILD_LEVEL, level_required
 
 ALL = -1  # Partition number that selects every partition.
@@ -206,3 +207,5 @@ def _show(repairs: list[NodeRepair]) -> None:
             note(f"{each.member.record.name}: {each.error}")
         for reason, count in each.progress.failed if each.progress else ():
             note(f"{each.member.record.name}: {counted(count, 'partition')} not compared: {reason}")
+    if any(each.member.state != "down" and not each.is_identified for each in repairs):
+        note(FORWARDING_HINT)
