@@ -4,12 +4,15 @@ from collections import Counter
 from random import Random
 
 import pytest
-from support.scenarios import cluster, owners, put
+from msgspec.structs import replace
+from support.scenarios import cluster, owners, put, request_id
 
+from zdynamo.protocol.client import Done, Touch
 from zdynamo.simulation.checks.zones import AFTERMATH_MS, ZoneObserver
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.sites import SITE_KINDS
 from zdynamo.simulation.runs import RUNS, RunPlan, run
+from zdynamo.testkit import simulate
 
 
 def cluster_with_a_far_owner():
@@ -120,3 +123,23 @@ def test_a_copy_that_is_destroyed_while_its_acknowledgement_travels_counts_for_i
     put(simulation, "a", b"key", b"value")
 
     assert (observer.violations, coverage) == ([], {"writes acknowledged in one zone": 1})
+
+
+def test_the_acknowledgement_of_a_first_touch_is_not_taken_for_that_of_its_retry():
+    sim = simulate(partitions=1, buckets={"maps": {"conflict": "map"}})
+    sim.client().map_update("key", {"field": 1}, bucket="maps", ttl_ms=60_000)
+    simulation = sim.simulation
+    simulation.zones = simulation.machines = {"a": "x", "b": "y", "c": "z"}
+    simulation.network.round_trips_ms = {("x", "y"): 80, ("x", "z"): 80, ("y", "z"): 80}
+    coverage = Counter()
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), coverage)
+    touch = Touch(request_id(), "", 1_000, "maps", b"key", ttl_ms=120_000, attempt=1)
+    responses = []
+
+    simulation.request("a", touch, responses.append)
+    simulation.run(60)  # The retry stores its marker after the first attempt has reached another machine.
+    simulation.request("a", replace(touch, attempt=2), responses.append)
+    simulation.run(500)
+
+    assert [type(each) for each in responses] == [Done, Done]
+    assert (observer.violations, coverage) == ([], {"writes acknowledged in two zones": 1})

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.markers import MARKER
 from zdynamo.core.records.record import covers, decode_record
-from zdynamo.protocol.client import Delete, Done, Modified, Modify, Put
+from zdynamo.protocol.client import Delete, Done, Modified, Modify, Put, Touch
 from zdynamo.protocol.cluster import Dot
 from zdynamo.protocol.peer import (
     BatchedRecord,
@@ -64,9 +64,12 @@ class ZoneObserver:
         self._dots: defaultdict[bytes, set[Dot]] = defaultdict(set)  # Of all attempts, by request.
         self._confirmed_ms: dict[str, int] = {}  # By coordinator, the latest acknowledgement from another machine.
         self._requested_w: dict[bytes, int] = {}  # By request, if it overrides the default.
+        self._first_touches: set[tuple[str, bytes]] = set()  # The node and request of each unacknowledged one.
         faults.simulation.on_send = self._on_send
 
     def _on_send(self, sender: str, target: str, message: object) -> None:
+        if isinstance(request := getattr(message, "message", message), Touch) and request.attempt <= 1:
+            self._first_touches.add((target, request.request))
         match message:
             case Put() | Delete() | Modify() if message.w:
                 self._requested_w[message.request] = message.w
@@ -120,6 +123,9 @@ class ZoneObserver:
         simulation, zone = self._simulation, self._simulation.zone_of(name)
         if name in simulation.nodes and simulation.nodes[name].node.counters.get("writes.single_zone"):
             self._faults.wrote_alone.add(zone)
+        if (name, request) in self._first_touches:  # That attempt marks no record, so only its retry can be traced.
+            self._first_touches.remove((name, request))
+            return
         replication = self._replications.pop((name, request), None)
         w = self._requested_w.get(request, simulation.limits.w)
         if replication is None or not self._must_span_zones(name, replication.key, w):
