@@ -297,7 +297,7 @@ class Run(ABC):
         usual = replace(self.simulation.limits, **{name: getattr(NodeLimits(), name) for name in REFUSING_LIMITS})
         if usual != self.simulation.limits:  # [exemption: low-limits]
             self.simulation.limits = usual
-            self._restart_all()
+            self.faults.restart_all()
         phase = AvailabilityPhase(self.faults, random, self._until)
         phase.run(kinds)
         self.violations += phase.violations
@@ -379,13 +379,7 @@ class Run(ABC):
         simulation = self.simulation
         ahead_ms = kept_until_ms - START_WALL_MS - simulation.time_ms
         if max(ahead_ms, *(-each.offset_ms for each in self.faults.clock_errors), 0) > FUTURE_MS:
-            self._restart_all(clock_step_ms=max(0, ahead_ms))
-
-    def _restart_all(self, clock_step_ms: int = 0) -> None:
-        for name in list(self.simulation.nodes):
-            self.simulation.stop(name)
-        self.simulation.shared_clock_offset_ms += clock_step_ms
-        self.faults.revive()
+            self.faults.restart_all(clock_step_ms=max(0, ahead_ms))
 
     def _save_early_snapshot(self, name: str) -> None:
         disk = self.simulation.disks[name]

@@ -5,6 +5,7 @@ from support.scenarios import all_own, cluster, request_id
 
 from zdynamo.protocol.client import BucketChanged, ChangeBucket
 from zdynamo.protocol.layouts import LayoutAccept, PaxosMessage
+from zdynamo.testkit import simulate
 
 DELAY_MS = 3_000
 
@@ -49,3 +50,17 @@ def test_a_voter_that_lost_its_disk_recalls_its_votes():
     simulation.run_until(lambda: simulation.disks["c"].kept.vote.recalled > 0, 20_000)
 
     assert simulation.messages[LayoutAccept] == 0
+
+
+@pytest.mark.slow
+def test_partitions_move_to_a_node_whose_fsyncs_take_seconds():
+    sim = simulate(nodes=4, partitions=8)
+    sim.client().put_many(dict.fromkeys(map(str, range(20)), "value"))
+    sim.simulation.disks["c"].sync_ms = 2_000
+    sim.simulation.tick_ms = 500
+    sim.run(5_000)
+
+    sim.leave("b")
+    sim.run_until(lambda: len(sim.simulation.nodes["a"].view.layout.voters) == 3, at_most_ms=120_000)
+
+    assert {name for key in range(20) for name in sim.owners(str(key))} == set("acd")

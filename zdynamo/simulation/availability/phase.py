@@ -11,9 +11,12 @@ from contextlib import suppress
 from functools import partial
 from random import Random
 
+from msgspec.structs import replace
+
 from zdynamo.client.api.steps import Pause, Steps
 from zdynamo.client.api.validation import UNSENT, make_get, make_put
 from zdynamo.client.values import encode_value
+from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import RequestError
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import BucketChanged, ChangeBucket
@@ -132,6 +135,8 @@ class AvailabilityPhase:
         """Check the calls, and the watch of the client `watcher`, under one or two faults. Return True if all pass."""
         simulation, random = self._simulation, self._random
         kind, others = random.choice(kinds), [each for each in kinds if each not in ALONE]
+        if kind == SLOW_SYNC and not self._restore_rollback_delay():
+            return False
         ends: list[End] = [self._faults.inject(kind, LASTING_KINDS[kind])[1]]
         if kind not in ALONE and random.random() < TWO_FAULTS_RATIO:
             second = random.choice(others)
@@ -151,6 +156,20 @@ class AvailabilityPhase:
         for end in ends:
             end()
         return has_passed and not self.violations
+
+    def _restore_rollback_delay(self) -> bool:
+        """Restart the nodes with the real delay, if the run has shortened it. Return True once they are healthy.
+
+        The short delay ends within one slow fsync, so every move to a node with such a disk would be rolled back.
+        """
+        simulation = self._simulation
+        limits = replace(simulation.limits, rollback_ms=NodeLimits().rollback_ms)
+        if limits == simulation.limits:
+            return True
+        simulation.limits = limits
+        self._faults.restart_all()
+        simulation.run(RESTARTED_MS)
+        return self._is_healthy()
 
     def _schedule_calls(self, after_ms: int) -> None:
         simulation, random, kinds = self._simulation, self._random, self._probes.kinds

@@ -184,7 +184,7 @@ class ConvergentRun(Run):
             live = {place: self._values[place] for place in remaining if self._values[place]}
         if self.simulation.limits.reap_interval_ms == LATE_REAPING_MS:
             self.simulation.limits = replace(self.simulation.limits, reap_interval_ms=100)
-            self._restart_all()
+            self.faults.restart_all()
         self._skip_future(self._kept_until_ms())
         if not self._until([_no_records], REAPED_MS):
             return False

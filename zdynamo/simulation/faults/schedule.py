@@ -122,6 +122,13 @@ class FaultSchedule:
             if name not in self.simulation.nodes and name not in self.down:
                 self.up(name)
 
+    def restart_all(self, clock_step_ms: int = 0) -> None:
+        """Stop all nodes gracefully, step their clocks, and start them again."""
+        for name in list(self.simulation.nodes):
+            self.simulation.stop(name)
+        self.simulation.shared_clock_offset_ms += clock_step_ms
+        self.revive()
+
     def up(self, name: str, *, first: bool = False) -> None:
         """Restart a node. If `first` is true, the node is the first of its own seeds."""
         self.down.discard(name)
