@@ -315,3 +315,21 @@ def test_a_client_that_was_idle_since_a_partition_excludes_fallbacks_again():
     confined.put("k", 2, bucket="b")
 
     assert scene.attempts[-1] == (scene.owners[0], True)
+
+
+def test_a_node_tries_again_if_it_misses_the_owners_after_the_call_has_allowed_fallbacks():
+    """One owner waits long for a slow one. Meanwhile, the only other node in reach fails with and without fallbacks."""
+    scene = Scene()
+    waiting, slow, isolated = scene.owners
+    scene.db.put("k", "old", bucket="b", w=3)
+    scene.db._virtual_driver.unreachable.update([slow, *scene.fallbacks])
+    scene.cluster.isolate(isolated)
+    for other in (waiting, *scene.fallbacks):
+        scene.cluster.delay(slow, other, 1_000)
+    scene.cluster.run(2 * DETECTED_MS)
+    scene.attempts.clear()
+
+    scene.db.put("k", "new", bucket="b")
+
+    assert scene.healed_value() == "new"
+    assert scene.attempts.index((isolated, False)) < scene.attempts.index((waiting, False))

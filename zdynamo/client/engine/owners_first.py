@@ -69,6 +69,7 @@ class OwnersFirst:
     def allow_fallbacks(self, call: Call[Any]) -> Link | None:
         """Let the nodes that have responded try again with fallbacks, and return the best that missed the quorum."""
         call.tried = [link for link in call.tried if call.id in link.outstanding]
+        call.owners_only_at = call.tried
         ranked = self._routes.ranked(self._routes.owners(call.request), call.policy.first_node, call.tried)
         best = next((link for link in ranked if link.up and link in call.missed_at), None)
         call.owners_only = False
