@@ -805,3 +805,25 @@ def test_a_put_that_misses_its_quorum_before_the_first_topology_still_excludes_f
 
     attempts = [each for each in effects if type(each) is Send and type(each.message) is Put]
     assert [(each.address, each.message.owners_only) for each in attempts] == [(B, True)]
+
+
+def test_a_put_returns_to_its_only_reachable_node_if_that_misses_the_owners_after_fallbacks_were_allowed():
+    core = ClientCore([A], client=CLIENT)
+    core.step(Connected(A), 0)
+    core.step(Answered(A, replace(topology(question(1), A, B, C, D, owners=(A, B, C)), level=NEWEST)), 0)
+    core.step(Connected(B), 0)
+    put = submitted(core, PUT, 1_000)
+    assert put.link.address == A
+    for at_ms in range(10, 700, 10):
+        for sent in [each for each in core.step(Tick(), at_ms) if type(each) is Send]:
+            if type(sent.message) is DescribeNode and sent.address == B:
+                core.step(Answered(B, replace(description("b" * 16), request=sent.message.request)), at_ms)
+            elif type(sent.message) is Put:
+                core.step(Answered(B, QuorumNotMet(put.id, 2, 1)), at_ms)
+                core.step(Disconnected(B), at_ms)
+    assert not put.owners_only
+
+    effects = core.step(Answered(A, OutcomeUnknown(put.id, 2, 1)), 700)
+
+    attempts = [each for each in effects if type(each) is Send and type(each.message) is Put]
+    assert [(each.address, each.message.owners_only) for each in attempts] == [(A, False)]

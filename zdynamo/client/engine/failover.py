@@ -182,7 +182,7 @@ class Failover:
             awaits_members = self._routes.topology is None and not call.fails_fast(now_ms)
             is_pending = awaits_members or any(_is_pending(link, now_ms) for link in untried)
             return recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None
-        is_free = len(call.tried) == 1 or not call.tried[-1].is_healthy or call.fails_fast(now_ms)
+        is_free = len(call.tried) <= 1 or not call.tried[-1].is_healthy or call.fails_fast(now_ms)
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
