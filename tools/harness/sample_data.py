@@ -72,7 +72,7 @@ def main(version: str) -> None:
 
 
 def write_values(client: Client) -> None:
-    """Write every kind of value, then delete some keys and wait until their tombstones are garbage-collected."""
+    """Write every kind of value, then delete some keys and wait until their tombstones are reaped."""
     for key in [*(f"key-{number}" for number in range(32)), *DELETED, *REAPED]:
         client.put(key, {"name": key}, w=3)
     client.put("bytes", b"\x00\xff", w=3)
@@ -91,7 +91,7 @@ def write_values(client: Client) -> None:
 
 
 def write_during_outage(client: Client) -> None:
-    """Create hints for the stopped node, and tombstones that cannot be garbage-collected while it is down."""
+    """Create hints for the stopped node, and tombstones that cannot be reaped while it is down."""
     for number in range(16):
         client.put(f"hinted-{number}", number, w=3)
     for key in DELETED:

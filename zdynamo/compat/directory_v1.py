@@ -128,7 +128,7 @@ def invalidate_rollback(directory: Path) -> None:
 
 
 def _convert_partitions(store: Store) -> None:
-    """Merge each partition's tombstone GC counter (`round`) and recovery state (`doubt`) into a `partition` key.
+    """Merge each partition's reaping round (`round`) and recovery state (`doubt`) into a `partition` key.
 
     Unfinished transfers restart from the beginning.
     """

@@ -69,7 +69,7 @@ class Operation:
 def drop_stale_replicas(responses: dict[NodeId, Any]) -> int:
     """Remove the responses whose `round` is more than one behind the newest, and return their number.
 
-    Those replicas missed a whole tombstone GC round, so they may return values whose tombstones have been purged.
+    Those replicas missed a whole reaping round, so they may return values whose tombstones have been reaped.
     """
     newest = max(response.round for response in responses.values())
     stale = [node for node, response in responses.items() if response.round + 1 < newest]

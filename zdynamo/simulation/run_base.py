@@ -371,7 +371,7 @@ class Run(ABC):
         return not self.violations
 
     def _skip_future(self, kept_until_ms: int) -> None:
-        """Skip the long wait for tombstone GC that follows a large clock error.
+        """Skip the long wait for reaping that follows a large clock error.
 
         A clock that was ahead leaves records that are kept until a future wall time, so all clocks advance to that
         time. Running nodes distrust a step forward for a minute, so they are restarted.

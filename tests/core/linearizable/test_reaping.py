@@ -1,4 +1,4 @@
-"""Tombstone GC of registers."""
+"""Reaping of registers."""
 
 from typing import get_args
 

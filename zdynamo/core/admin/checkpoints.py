@@ -1,7 +1,7 @@
 """Creates store checkpoints that together form a consistent backup of the cluster.
 
 Nodes drop a hint once its owner has the record, and a tombstone once all owners have it. If the receiver created its
-checkpoint before such a handoff and the sender after it, neither checkpoint would contain the record. Tombstone GC
+checkpoint before such a handoff and the sender after it, neither checkpoint would contain the record. Reaping
 rounds must not advance between checkpoints either, or the earlier ones would appear stale.
 
 So every node first stops dropping records and advancing rounds (`Replica.is_cleanup_paused`) until its own checkpoint

@@ -1,6 +1,6 @@
 """Lists the keys of differing Merkle leaves, and merges the records of differing keys.
 
-A dead (deleted or expired) record is not sent to an owner that has no record, because that owner may have purged it.
+A dead (deleted or expired) record is not sent to an owner that has no record, because that owner may have reaped it.
 Every response is bounded and reports the position that it reached.
 """
 

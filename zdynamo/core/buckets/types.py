@@ -47,7 +47,7 @@ class LastWriteWins(BucketType):
 
 
 class Linearizable(BucketType):
-    """Records are registers. A dead register is due for tombstone GC, which deletes an expired value by consensus."""
+    """Records are registers. A dead register is due for reaping, which deletes an expired value by consensus."""
 
     def is_dead(self, record: Record, wall_ms: int) -> bool:
         dead_at_ms = self.dead_at_ms(record)

@@ -1,6 +1,6 @@
 """Read repair: send the merged record to the replicas that returned an outdated one (paper 4.4, 5).
 
-A deleted or expired record is not sent to replicas without a copy unless `spread_dead` is set. They may have purged it,
+A deleted or expired record is not sent to replicas without a copy unless `spread_dead` is set. They may have reaped it,
 and tombstones would otherwise circulate indefinitely.
 """
 

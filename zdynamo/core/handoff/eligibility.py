@@ -1,4 +1,4 @@
-"""Learns the tombstone GC round numbers that a node must know before it may store hints (paper 4.6).
+"""Learns the reaping rounds that a node must know before it may store hints (paper 4.6).
 
 A write that is accepted under an obsolete round looks like part of a stale replica, and is discarded. A node therefore
 trusts a round only if reaping cannot advance it without that node. A node that is new in the layout, or may have lost
@@ -26,7 +26,7 @@ UNKNOWN_ROUND = -1  # Reported if this node may have lost the partition's round.
 
 
 class HintEligibility(Service):
-    """Requests and serves tombstone GC round numbers. A node cannot store a partition's hints without its number."""
+    """Requests and serves reaping rounds. A node cannot store a partition's hints until it knows its round."""
 
     def __init__(self, context: NodeContext, on_peer_round: OnPeerRound) -> None:
         super().__init__(context)
@@ -39,7 +39,7 @@ class HintEligibility(Service):
         return {RoundsRequest: self.on_request, RoundsResponse: self.on_response}
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
-        """Retry immediately if tombstone GC rounds are missing, because more owners may now be reachable."""
+        """Retry immediately if reaping rounds are missing, because more owners may now be reachable."""
         if before and before.layout != placement.layout:
             self._retry_at_ms.clear()
         self._timer.set(self._step.now_ms if self._partitions.rounds_lost or self._unverified() else NEVER)
@@ -54,7 +54,7 @@ class HintEligibility(Service):
         return not self._unverified()
 
     def on_timer(self) -> list[Effect]:
-        """Request the missing tombstone GC round numbers from the reachable owners."""
+        """Request the missing reaping rounds from the reachable owners."""
         if not self._partitions.can_learn_rounds:
             return []
         unknown = self._unknown()
@@ -77,12 +77,12 @@ class HintEligibility(Service):
         return effects
 
     def on_request(self, sender: NodeId, message: RoundsRequest) -> list[Effect]:
-        """Respond with the tombstone GC rounds that this node knows."""
+        """Respond with the reaping rounds that this node knows."""
         rounds = tuple(map(self._known_round, range(self._placement.partitions)))
         return [Send(sender, RoundsResponse(rounds, self._placement.layout))]
 
     def on_response(self, sender: NodeId, message: RoundsResponse) -> list[Effect]:
-        """Adopt an owner's tombstone GC round numbers. Quarantine local records that are two or more rounds behind.
+        """Adopt an owner's reaping rounds. Quarantine local records that are two or more rounds behind.
 
         An earlier release names no layout, so it may respond during a pass that omits this node. The response of that
         pass's leader corrects the round, so a response counts even if all rounds are known.
@@ -104,7 +104,7 @@ class HintEligibility(Service):
         return effects
 
     def notices(self) -> Iterator[str]:
-        """Yield an operator notice while unknown tombstone GC rounds prevent this node from storing hints."""
+        """Yield an operator notice while unknown reaping rounds prevent this node from storing hints."""
         unknown = set(self._unknown()) - self._placement.read_here
         if not unknown or not self._partitions.can_learn_rounds:
             return

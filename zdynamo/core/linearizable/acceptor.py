@@ -65,7 +65,7 @@ class Acceptor(Service):
         return self._store.syncs.requested if vote and vote.has_same_registers else self._votes.vote_fsync(ballot.key)
 
     def _inspect(self, sender: NodeId, ballots: tuple[Ballot, ...]) -> list[Effect] | None:
-        """React to a sender that is ahead in its layout or in tombstone GC. Return None if a key is invalid."""
+        """React to a sender whose layout or reaping round is ahead. Return None if a key is invalid."""
         effects = [outdated(sender, self._placement)] if ballots and ballots[0].layout > self._placement.layout else []
         for ballot in ballots:
             key = ballot.key

@@ -66,7 +66,7 @@ REASONS = {
 
 
 class Command(Struct):
-    """One attempt of a client request, or a rewrite for tombstone GC, waiting for a proposal."""
+    """One attempt of a client request, or a rewrite that reaping requested, waiting for a proposal."""
 
     origin: Origin
     request: bytes

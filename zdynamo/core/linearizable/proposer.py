@@ -337,7 +337,7 @@ class Proposer(Service):
         refusal = self._replica.accept(ballot)
         if refusal == "disk":
             return self._fail(proposal, NO_SPACE)
-        if refusal:  # Tombstone GC has outdated the reports.
+        if refusal:  # The reports are from an outdated reaping round.
             proposal.queue, proposal.batch = proposal.batch + proposal.queue, []
             return self._start(proposal)
         self._counters["linearizable.proposals"] += 1

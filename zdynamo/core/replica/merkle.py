@@ -3,7 +3,7 @@
 A tree has two levels: a row of leaves, and a root that is their hash. A leaf is the sum of its records' hashes, so a
 write updates the leaf without reading other records.
 
-A record with only tombstones is excluded: it may be purged at any time, and tombstone GC replicates it to all owners.
+A record with only tombstones is excluded: it may be reaped at any time, and a reaping pass replicates it to all owners.
 An expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket.
 Inclusion depends only on the record, so owners with different bucket tables have identical trees.
 

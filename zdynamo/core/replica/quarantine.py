@@ -1,11 +1,11 @@
 """Quarantine for the records of a partition whose local copy was found to be stale.
 
-Tombstones may have been purged since the copy was made, so its records must not be returned, merged or sent. They are
+Tombstones may have been reaped since the copy was made, so its records must not be returned, merged or sent. They are
 moved under `OWN_KEYS` in batches, or individually when a key is accessed first. The versions that this process has
 written are not part of the stale copy, and may have been acknowledged, so they stay in place.
 
 A stale copy may itself contain an older quarantine, into which its records are then merged. Each entry stores the
-tombstone GC round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
+reaping round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
 from collections.abc import Iterator
@@ -78,7 +78,7 @@ class Quarantine:
         self._store.garbage[OWN_KEYS] += ROUND_BYTES + len(stored)
 
     def _move(self, partition: Partition, key: bytes) -> None:
-        """Move a copy into quarantine, unless it was already moved in this tombstone GC round."""
+        """Move a copy into quarantine, unless it was already moved in this reaping round."""
         round = partition.told_round.to_bytes(ROUND_BYTES, "big")
         moved = self._store.get(KEY + key) or b""
         if moved.startswith(round):

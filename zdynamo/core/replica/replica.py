@@ -98,7 +98,7 @@ class Replica:
     ) -> None:
         """Load the replica. `recovery_reason` states why writes may be missing (see `StartupCheck`), or is empty.
 
-        The timers wake the hinted handoff and tombstone GC when they have work.
+        The timers wake hinted handoff and the reaper when they have work.
         """
         self.store = store
         self.partitions = Partitions(store, recovery_reason=recovery_reason)
@@ -144,7 +144,7 @@ class Replica:
     def matches(self, key: bytes, digest: int, round: int) -> bool:
         """Return True if the key's partition is settled, and its record has `digest`.
 
-        The partition may be one tombstone GC round behind, as after an interrupted pass. If it is ahead, the
+        The partition may be one reaping round behind, as after an interrupted pass. If it is ahead, the
         coordinator needs its round to recognize stale replicas.
         """
         partition = self.partitions.get(int.from_bytes(key[:PREFIX_BYTES]))
@@ -262,7 +262,7 @@ class Replica:
     def merge(
         self, request: int, key: bytes, encoded: bytes, round: int, known: Mapping[bytes, bytes] | None = None
     ) -> ReplicaStored | ReplicaRefused:
-        """Stage the merge of a record, read or written in the given tombstone GC round, with the local copy.
+        """Stage the merge of a record, read or written in the given reaping round, with the local copy.
 
         A future timestamp is accepted: the write may have been acknowledged while all clocks were ahead. `known` is a
         recent result of `copies` that covers the key, and saves a lookup.

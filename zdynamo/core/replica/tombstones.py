@@ -1,4 +1,4 @@
-"""Tombstone GC's stored index of records that are *dead* (have no visible value) or will expire.
+"""The reaper's stored index of records that are *dead* (have no visible value) or will expire.
 
 Every such record has an entry, which is staged with the record. An entry may be stale, so the record is read again
 before any action. The index has three parts:
@@ -54,7 +54,7 @@ class Tombstones:
     """The tombstone index, and the set of partitions with new entries."""
 
     def __init__(self, store: Store, buckets: Buckets, *, timer: Timer) -> None:
-        """Find the partitions that have entries. `timer` wakes tombstone GC."""
+        """Find the partitions that have entries. `timer` wakes the reaper."""
         self._store = store
         self._timer = timer
         self._buckets = buckets
@@ -116,7 +116,7 @@ class Tombstones:
             self._change(key, self._possible_entries(key, record), entry, is_certain=False)
 
     def on_owned(self, partition: int) -> None:
-        """Wake tombstone GC if a newly owned partition already has entries."""
+        """Wake the reaper if a newly owned partition already has entries."""
         if next(self.entries(partition), None) is not None:
             self.dirty.add(partition)
             self._timer.by(0)
@@ -210,7 +210,7 @@ class Tombstones:
         self._announce(partition, entry.due_ms)
 
     def _announce(self, partition: int, due_ms: int) -> None:
-        """Notify tombstone GC of a new entry."""
+        """Notify the reaper of a new entry."""
         if not self.dirty:
             self._timer.by(0)
         self.dirty.add(partition)

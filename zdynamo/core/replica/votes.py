@@ -190,7 +190,7 @@ class Votes:
         self._save_salvage()
 
     def on_round_jump(self, partition: int, placement: Placement, *, has_records: bool) -> None:
-        """Handle proof that the local copy missed a whole tombstone GC pass. The caller quarantines its records."""
+        """Handle proof that the local copy missed a whole reaping pass. The caller quarantines its records."""
         self.round_jumps[partition] += 1
         if self._saved_majority(partition) or (has_records and self.can_vote(partition, placement)):
             self.reincarnate()

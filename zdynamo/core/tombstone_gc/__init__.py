@@ -1,1 +1,1 @@
-"""Tombstone GC (*reaping*): removes tombstones and expired values once every owner has stored them."""
+"""Reaping: the garbage collection of tombstones and expired values, once every owner has stored them."""

@@ -35,7 +35,7 @@ ROUND_TRIPS = 4  # Per pass. Their time on distant links is no load, and does no
 
 
 class Reaper(Service):
-    """Runs tombstone GC: leads at most one pass per partition, and participates in the passes of other nodes."""
+    """Leads at most one reaping pass per partition, and participates in the passes of other nodes."""
 
     def __init__(
         self,
@@ -170,7 +170,7 @@ class Reaper(Service):
         return (self._proposer.rewrite if needs_rewrite else self._repair)(key, timeout_ms)
 
     def pending_reason(self, key: bytes) -> str:
-        """Return a human-readable reason why the deleted or expired record under `key` has not been purged yet."""
+        """Return a human-readable reason why the deleted or expired record under `key` has not been reaped yet."""
         partition = partition_of_storage_key(key)
         if partition in self._passes:
             return "a reaping pass is in progress"
@@ -181,7 +181,7 @@ class Reaper(Service):
         return f"{sweep.reason}{'; ' if sweep.reason else ''}next pass in {seconds} s"
 
     def on_message(self, sender: NodeId, message: PassMessage) -> list[Effect]:
-        """Handle a tombstone GC message: another node's request, or a response to this node's."""
+        """Handle a message of a reaping pass: another node's request, or a response to this node's."""
         effects = self._handlers[type(message)](sender, message)
         self._set_timer()
         return effects
@@ -217,7 +217,7 @@ class Reaper(Service):
         return len(self._passes) >= PASSES_MAX
 
     def _begin_pass(self, partition: int, work: Work) -> list[Effect]:
-        """Start purging the partition's next deleted or expired records, unless there are none or GC is blocked."""
+        """Start a pass over the partition's next dead records, unless there are none or reaping is blocked."""
         sweep = self._schedule.postpone(partition, self._placement, self._step.now_ms)
         if partition in self._passes:
             return []

@@ -30,7 +30,7 @@ RETRY_MS_MAX = 20  # Credit can arrive before a pause ends.
 
 
 class Work(Struct, kw_only=True):
-    """The limits of one timer step of tombstone GC, and the index entries, bytes and keys that it has processed."""
+    """The limits of one timer step of the reaper, and the index entries, bytes and keys that it has processed."""
 
     owed_keys: int
     rewrites_max: int

@@ -1,4 +1,4 @@
-"""The participant's side of a tombstone GC pass (see `reaping_pass.py`): confirms tombstones and then removes them.
+"""The participant's side of a reaping pass (see `reaping_pass.py`): confirms tombstones and then removes them.
 
 A fallback does not own the partition, but may have a hint that a tombstone supersedes. It reports whether it stores
 the key, and advances its round like an owner so that it rejects older records afterwards.
@@ -35,14 +35,14 @@ Item = tuple[bytes, int]  # A storage key and the digest of its record, or a dro
 
 
 class Confirmation(NamedTuple):
-    """Records that this node has checked its copies for one tombstone GC request."""
+    """Records that this node has checked its copies for one request of a reaping pass."""
 
     request: int
     hint_count: int  # The partition's `Hints.additions` at confirmation. A later hint invalidates the confirmation.
 
 
 class Participant(Service):
-    """Handles tombstone GC requests from the owners that lead it, tracking the latest per leader and partition."""
+    """Handles the requests of owners that lead reaping passes, and tracks the latest per leader and partition."""
 
     def __init__(self, context: NodeContext, purge: Purge) -> None:
         super().__init__(context)

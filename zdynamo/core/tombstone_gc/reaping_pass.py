@@ -1,4 +1,4 @@
-"""Purges dead (deleted or expired) records after proving that no version they supersede remains (paper 4.4).
+"""Reaps dead (deleted or expired) records after proving that no version they supersede remains (paper 4.4).
 
 An owner leads a *pass* over the dead records of one partition:
 
@@ -41,7 +41,7 @@ RESPONSES = (ReapHeld, RoundBegun, Reaped)
 
 
 class ReapingPass(Task):
-    """One attempt, led by this node, to purge a batch of a partition's deleted or expired records."""
+    """One attempt, led by this node, to reap a batch of a partition's deleted or expired records."""
 
     def __init__(
         self,
@@ -185,7 +185,7 @@ def _without(items: Items, indexes: set[int]) -> Items:
 
 
 def find_obstacle(replica: Replica, partition: int, placement: Placement) -> str:
-    """Return the reason why this node cannot run tombstone GC on the partition now, or an empty string."""
+    """Return the reason why this node cannot reap the partition now, or an empty string."""
     owners = placement.writers[partition] if partition < len(placement.writers) else ()
     if placement.me not in owners:
         return "this node does not own the partition"

@@ -1,6 +1,6 @@
-"""Drop the bodies of expired values that cannot be purged yet.
+"""Drop the bodies of expired values that cannot be reaped yet.
 
-Tombstone GC needs every member, so expired values would fill the disks while one is down. Stripping is local and needs
+Reaping needs every member, so expired values would fill the disks while one is down. Stripping is local and needs
 no proof: the version stays and still supersedes older ones, and a copy that `touch` has extended wins every merge.
 
 Writing a delete instead would supersede that extended copy.
@@ -29,7 +29,7 @@ BYTES_PER_MS = 128 * 2**10
 
 
 class Rewriter(Protocol):
-    """The part of the proposer (`linearizable/proposer.py`) that tombstone GC uses."""
+    """The part of the proposer (`linearizable/proposer.py`) that the reaper uses."""
 
     @property
     def rewrites_available(self) -> int: ...

@@ -17,7 +17,7 @@ LOST_MAJORITY_RATIO = 0.15  # The fault is usually skipped, because it makes the
 
 
 def _stall_accepts(faults: FaultSchedule) -> ActiveFault:
-    """Delay proposals, so that they stay on a minority and arrive after later terms and tombstone GC."""
+    """Delay proposals, so that they stay on a minority and arrive after later terms and reaping passes."""
     faults.claim("accepts")
     most_ms = faults.random.choice((150, 600, 3_000))
 
