@@ -1,5 +1,6 @@
-"""The README's measured figures follow from the saved results of the benchmarks."""
+"""The README's figures follow from the saved results that docs/reference/benchmarks.md is generated from."""
 
+import re
 from pathlib import Path
 from statistics import median
 
@@ -13,19 +14,9 @@ from harness.output import format_figure
 pytestmark = pytest.mark.slow  # The tools need packages that `make test` does not install.
 
 README = Path(__file__).parents[2] / "README.md"
-WEB_SETUPS = {
-    "zdynamo": web_sessions.OURS,
-    "Redis, 1 s failure timeout": web_sessions.WAITING,
-    "Redis, 200 ms failure timeout": web_sessions.SHORT_TIMEOUT,
-}
-WORKLOADS = {
-    "Puts, sequential": "put-async:1",
-    "Gets, sequential": "get-async:1",
-    "Puts, 16 connections": "put-connections:16",
-    "Gets, 16 connections": "get-connections:16",
-    "Puts, 64 pipelined": "put:64",
-    "Gets, 64 pipelined": "get:64",
-}
+FIGURE = re.compile(r"(?<![\w.,])\d+(?:[.,]\d+)*")  # Excludes the digits of a name such as p99.9.
+CONNECTIONS = 16
+WEB_SETUPS = {"zdynamo": web_sessions.OURS, "Redis": web_sessions.SHORT_TIMEOUT}
 
 
 def saved_result(name):
@@ -33,82 +24,61 @@ def saved_result(name):
     return page.decode_result(name, saved.sections[name])
 
 
-def table_under(heading):
-    """Return the cells of the first table under a heading of the README, including its header."""
-    section = README.read_text().split(f"\n## {heading}\n")[1]
-    table = next(block for block in section.split("\n\n") if block.startswith("|"))
-    header, _rule, *rows = table.splitlines()
-    return [row.strip("| ").split(" | ") for row in (header, *rows)]
+def median_rate(workload, system):
+    return median(saved_result("peers").find(workload, system).rates)
 
 
-def web_table():
-    runs = saved_result("web").runs
-    yield ["Store", "Healthy: median, ms", "Faults: median, ms", "Slowest page, ms"]
-    for title, setup in WEB_SETUPS.items():
-        medians_ms = [median(run.phases[name].p50_ms for run in runs[setup]) for name in ("healthy", "faults")]
-        slowest_ms = max(run.total.max_ms for run in runs[setup])
-        yield [title, *map(format_figure, [*medians_ms, slowest_ms])]
+def throughput_figures():
+    yield "connections", CONNECTIONS
+    for operation in ("put", "get"):
+        eventual = f"{operation}-connections:{CONNECTIONS}"
+        linearizable = f"{operation}-connections+linearizable:{CONNECTIONS}"
+        yield f"zdynamo's eventual {operation}s", median_rate(eventual, peers.FSYNC)
+        yield f"zdynamo's linearizable {operation}s", median_rate(linearizable, peers.FSYNC)
+        yield f"etcd's {operation}s", median_rate(linearizable, peers.ETCD)
+        yield f"Redis's {operation}s", median_rate(eventual, peers.REDIS_FSYNC)
 
 
-def prose():
-    return " ".join(README.read_text().split())
+def frozen_server_figures():
+    rows = {row.system: row for row in saved_result("availability").results if row.fault == "pause"}
+    for system in ("ordinary", "linearizable", "etcd-follower", "etcd-leader", "etcd-tuned"):
+        yield f"p99.9 with a frozen server, {system}", rows[system].p999_ms
 
 
-def pauses_ms():
-    rows = saved_result("availability").results
-    return {row.system: format_figure(row.p999_ms) for row in rows if row.fault == "pause"}
-
-
-def performance_table():
-    comparison = saved_result("peers")
-    etcd = f"etcd {comparison.versions[peers.ETCD]}, linearizable"
-    yield ["Requests/s", "zdynamo, ordinary", "zdynamo, linearizable", etcd, "Redis"]
-    for title, label in WORKLOADS.items():
-        linearizable = label.replace(":", "+linearizable:")
-        rows = [
-            comparison.find(label, peers.FSYNC),
-            comparison.find(linearizable, peers.FSYNC),
-            comparison.find(linearizable, peers.ETCD),
-            comparison.find(label, peers.REDIS_FSYNC),
-        ]
-        yield [title, *(format_figure(median(row.rates)) for row in rows)]
-
-
-def test_the_web_figures_equal_the_saved_results():
-    assert table_under("Keep users logged in") == list(web_table())
-
-
-def test_the_cpu_use_and_the_missed_target_follow_from_the_saved_results():
-    runs = saved_result("web").runs
-    ours, *others = (median(run.phases["faults"].cores for run in runs[setup]) for setup in WEB_SETUPS.values())
+def web_figures():
+    runs = {store: saved_result("web").runs[setup] for store, setup in WEB_SETUPS.items()}
+    cores = {store: median(run.phases["faults"].cores for run in runs[store]) for store in runs}
     target_ms = web_sessions.DEFAULTS.p999_ms
-
-    assert f"zdynamo used over twice the CPU time, and missed its p99.9 target of {target_ms:g} ms" in prose()
-    assert all(2 < ours / cores < 2.5 for cores in others)
-    assert any(run.phases["faults"].p999_ms >= target_ms for run in runs[web_sessions.OURS])
-
-
-def test_the_saved_results_have_no_failed_page_and_no_lost_login_or_save():
-    runs = saved_result("web").runs
-    totals = [run.total for setup in WEB_SETUPS.values() for run in runs[setup]]
-
-    assert "No page failed, and no login or save was lost" in prose()
-    assert (
-        sum(each.failed_pages + each.unwanted_logouts + each.undone_logouts + each.lost_saves for each in totals) == 0
-    )
+    yield "pages per second", saved_result("web").rate
+    for store in runs:
+        for phase in ("healthy", "faults"):
+            yield f"{store}'s median page, {phase}", median(run.phases[phase].p50_ms for run in runs[store])
+        yield f"{store}'s slowest page", max(run.total.max_ms for run in runs[store])
+    yield "ratio of CPU times", cores["zdynamo"] / cores["Redis"]
+    yield "rounds that missed the target", sum(run.phases["faults"].p999_ms >= target_ms for run in runs["zdynamo"])
+    yield "rounds", len(runs["zdynamo"])
+    yield "target", target_ms
 
 
-def test_the_rates_equal_the_saved_results():
-    assert table_under("Performance") == list(performance_table())
+def test_the_figures_under_performance_equal_the_saved_results_in_their_order():
+    section = README.read_text().split("\n## Performance\n")[1].split("\n## ")[0]
+    measured = [*throughput_figures(), *frozen_server_figures(), *web_figures()]
+    expected = {name: format_figure(value) for name, value in measured}
 
+    stated = FIGURE.findall(section)
 
-def test_the_pauses_equal_the_saved_results():
-    result = saved_result("availability")
-    phrases = [
-        "of {requests:,.0f} requests was {ordinary} ms on zdynamo, or {linearizable} ms if linearizable",
-        "{etcd-follower} ms for a frozen follower and {etcd-leader} ms for the leader",
-        "election timeout reduced that to {etcd-tuned} ms",
+    assert len(stated) == len(expected), f"README.md must state these figures: {expected}"
+    corrections = [
+        f"{name}: replace {figure} with {expected[name]}"
+        for name, figure in zip(expected, stated, strict=True)
+        if figure != expected[name]
     ]
+    assert not corrections, "correct README.md:\n" + "\n".join(corrections)
 
-    for phrase in phrases:
-        assert phrase.format(requests=result.rate * result.seconds, **pauses_ms()) in prose()
+
+@pytest.mark.parametrize("setup", WEB_SETUPS.values(), ids=WEB_SETUPS)
+@pytest.mark.parametrize("count", ["failed_pages", "unwanted_logouts", "undone_logouts", "lost_saves"])
+def test_neither_store_failed_a_page_or_lost_a_login_or_save(setup, count):
+    total = sum(getattr(run.total, count) for run in saved_result("web").runs[setup])
+
+    assert total == 0, f"README.md must report these {count}: {total}"

@@ -1,4 +1,4 @@
-"""Run docs/quickstart.md and docs/guide/cli.md against a real `zdynamo local`, changing only the ports."""
+"""Run the README, docs/quickstart.md and docs/guide/cli.md against a real `zdynamo local`, changing only the ports."""
 
 import os
 import re
@@ -21,6 +21,7 @@ from zdynamo.devtools.local_cluster import free_ports
 
 PAGE = Path(__file__).parent.parent.parent / "docs" / "quickstart.md"
 COMMAND_LINE = PAGE.parent / "guide" / "cli.md"
+README = PAGE.parents[1] / "README.md"
 BLOCK = re.compile(r"^```(bash|python|)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 PORT = re.compile(r"\b74([012])(\d)\b")
 PROGRAMS = ("bash", "curl", "pgrep", "sed")
@@ -51,6 +52,11 @@ def run(script: str, folder: Path, port: int) -> tuple[str, int]:
     return done.stdout, done.returncode
 
 
+def read_with_ports(page: Path, first_port: int) -> str:
+    """Return the text of a page, with the ports of `zdynamo local` replaced by those of the test's cluster."""
+    return PORT.sub(lambda port: str(first_port + 10 * int(port[1]) + int(port[2])), page.read_text())
+
+
 def normalize(text: str) -> list[str]:
     """Mask the values that vary between runs, and collapse whitespace."""
     return [" ".join(VARIES.sub("0", line).split()) for line in text.splitlines()]
@@ -71,7 +77,7 @@ def python_output_matches(block: str, folder: Path, port: int) -> bool:
 
 @pytest.mark.skipif(not all(map(shutil.which, PROGRAMS)), reason=f"needs {', '.join(PROGRAMS)}")
 def test_every_command_prints_the_documented_output(terminal_1: Local, first_port: int, tmp_path: Path) -> None:
-    page = PORT.sub(lambda port: str(first_port + 10 * int(port[1]) + int(port[2])), PAGE.read_text())
+    page = read_with_ports(PAGE, first_port)
     start = f"$ zdynamo start --name a --port {first_port} --data zdynamo-data/a\n"
     assert f"```\n{start}```" in page
 
@@ -86,6 +92,16 @@ def test_every_command_prints_the_documented_output(terminal_1: Local, first_por
             elif block == start:
                 flags = ("--name", "a", "--port", str(first_port), "--data", str(tmp_path / "zdynamo-data" / "a"))
                 terminal_3.enter_context(terminal_1.started(*flags))
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="needs curl")
+def test_the_readme_prints_the_documented_output(terminal_1: Local, first_port: int, tmp_path: Path) -> None:
+    blocks = BLOCK.findall(read_with_ports(README, first_port).replace(".venv/bin/", ""))
+    [commands] = [block for _, block in blocks if block.startswith("$ ")]
+    [program] = [block for kind, block in blocks if kind == "python"]
+
+    assert shell_output_matches(commands, tmp_path, first_port)
+    assert python_output_matches(program, tmp_path, first_port)
 
 
 def test_the_command_line_guide_prints_the_documented_output(
