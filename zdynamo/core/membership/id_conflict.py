@@ -6,6 +6,10 @@ a copy that starts together with its original, or during a network partition.
 Neither copy has replaced the other (see `protocol/cluster.py`), so the process with the shorter uptime stops. Uptimes
 come from monotonic clocks, because a machine that starts from an old image often has a wrong wall clock. A process
 stops only after the other one has responded directly, never because of gossip alone.
+
+The older process also stops if its own address leads to the other one, as after the replacement of a pod. The new
+process then queries only itself, and would never stop. With stale DNS answers, however, each may reach the other. The
+older process therefore first refutes nothing for a while, so that the other one has no reason to query it and stop too.
 """
 
 from zdynamo.core.membership.cluster_state import ClusterState
@@ -16,6 +20,7 @@ from zdynamo.protocol.levels import EPOCH_LEVEL
 
 SIGHTINGS = 2  # Conflicting records required from one process. The first may predate this node's restart.
 RESPONSE_MS = 2_000  # How long to withhold refutations while the other process has not responded.
+SILENCE_MS = 10_000  # How long the older process refutes nothing before it stops.
 TIE_MS = 50  # If two uptimes differ by less, the wall clocks decide.
 
 
@@ -24,7 +29,7 @@ class IdConflict:
 
     def __init__(self, cluster: ClusterState, now_ms: int) -> None:
         self._cluster = cluster
-        self._started_at_ms = now_ms
+        self._started_at_ms = self._refuted_at_ms = now_ms
         self._process_id: str | None = None
         self._sightings = 0
         self._queried_at_ms: int | None = None
@@ -39,14 +44,15 @@ class IdConflict:
             self._process_id, self._sightings, self._queried_at_ms = record.process_id, 0, None
         if self._queried_at_ms is not None and now_ms - self._queried_at_ms < RESPONSE_MS:
             return []
-        self._sightings = 1 if self._queried_at_ms is not None else self._sightings + 1
+        self._sightings += 1
         self._queried_at_ms = None
         if self._sightings < SIGHTINGS:
+            self._refuted_at_ms = now_ms
             return None
-        self._queried_at_ms = now_ms
+        self._sightings, self._queried_at_ms = 0, now_ms
         return [QuerySeed(record.addresses.client)]
 
-    def on_response(self, response: Topology | Refused, now_ms: int) -> bool:
+    def on_response(self, address: str, response: Topology | Refused, now_ms: int) -> bool:
         """Return True if this process must stop, because `response` comes from the other one, which stays."""
         me = self._cluster.me
         if not isinstance(response, Topology) or response.answered_by != me.id:
@@ -55,8 +61,17 @@ class IdConflict:
         other = next((each for each in records if (each.id, each.process_id) == (me.id, self._process_id)), None)
         if other is None:
             return False
-        self._sightings, self._queried_at_ms = 0, None
         claims_earlier_start = (other.started_ms, other.process_id) < (me.started_ms, me.process_id)
+        if self._is_younger(response, now_ms, claims_earlier_start=claims_earlier_start):
+            return True
+        # Both processes can consider themselves older, but only one can claim the earlier start.
+        if address == me.addresses.client and not claims_earlier_start:
+            self._sightings = SIGHTINGS  # The next record causes another query instead of a refutation.
+            return now_ms - self._refuted_at_ms >= SILENCE_MS
+        self._sightings, self._queried_at_ms = 0, None
+        return False
+
+    def _is_younger(self, response: Topology, now_ms: int, *, claims_earlier_start: bool) -> bool:
         # Older releases compare wall clocks. At level 1, a replacement node relies on that to stop its predecessor.
         if response.uptime_ms is None or min(response.level.active, self._cluster.level.active) < EPOCH_LEVEL:
             return claims_earlier_start
