@@ -149,6 +149,7 @@ nav:
   - Project:
       - ARCHITECTURE.md
       - CONTRIBUTING.md
+      - RECIPES.md
       - zdynamo/simulation/README.md
       - zdynamo/simulation/EXEMPTIONS.md
       - tools/README.md

@@ -13,6 +13,7 @@ ROOT_PAGES = (
     "ARCHITECTURE.md",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
+    "RECIPES.md",
     "tools/README.md",
     "tools/fault_tests/README.md",
     "zdynamo/simulation/EXEMPTIONS.md",
