@@ -4,6 +4,7 @@ import pytest
 from benchmarks.redis_gateway import idle_connections, sentinel_clients
 from benchmarks.redis_gateway.servers import query, running_gateway
 from benchmarks.redis_gateway.writers import LIBRARIES, count_failed
+from benchmarks.sections.sentinel_clients import render
 from harness.cluster import wait_until
 from support.hosts import needs_hosts
 
@@ -46,6 +47,8 @@ def test_idle_connections_are_measured():
 @pytest.mark.release
 @needs_hosts
 def test_sentinel_clients_of_an_isolated_server_lose_no_writes():
-    [row] = sentinel_clients.run(sentinel_clients.Options(faults=["isolate"], seconds=1, rounds=1)).results
+    result = sentinel_clients.run(sentinel_clients.Options(faults=["isolate"], seconds=1, rounds=1))
 
+    [row] = result.results
+    assert "| Isolate |" in "".join(render(result))
     assert row.rounds[0].lost == 0 < row.rounds[0].acknowledged

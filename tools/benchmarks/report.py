@@ -1,12 +1,14 @@
 """Measure the results on the benchmarks page, and rewrite docs/reference/benchmarks.md (`make bench`).
 
-A whole run takes about an hour on an otherwise idle machine. It needs root, etcd 3.5 or later, Redis and PostgreSQL.
-Each section is saved in generated/benchmarks.json as soon as it is measured, and the page is finally rendered from that
-file. A section that cannot be measured keeps its saved result, and the run continues with the next.
+The page has two parts. On an otherwise idle machine, `results` takes about an hour, and `sizing` about 20 minutes. They
+need root, etcd 3.5 or later, Redis, PostgreSQL and Node.js. Each section is saved in generated/benchmarks.json as soon
+as it is measured, and the page is finally rendered from that file, so the sections can be measured in separate runs. A
+section that cannot be measured keeps its saved result, and the run continues with the next.
 
 Exits with 1 if a section could not be measured, or failed one of its checks.
 
     tools/bench.py report
+    tools/bench.py report --only sizing
     tools/bench.py report --only peers --rounds 7
     tools/bench.py report --only sites --folder trial     leave the manual unchanged
     tools/bench.py report --render                        measure nothing, as after an interrupted run
@@ -28,26 +30,28 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 import zdynamo
-from benchmarks.failures import web_sessions
-from benchmarks.page import PUBLISHED, SECTIONS, SavedRun, write_page
+from benchmarks.open_loop import service_level
+from benchmarks.page import PARTS, PUBLISHED, SECTIONS, SavedRun, write_page
+from benchmarks.redis_gateway import sentinel_clients
 from benchmarks.redis_gateway.servers import RedisServer, find_program
+from benchmarks.redis_gateway.writers import why_missing
 from benchmarks.systems.etcd import require_supported_etcd
 from zdynamo.console import WrongUsage, note
 from zdynamo.errors import ZdynamoError
 
 SAVED = Path("generated", "benchmarks.json")  # Within the output directory.
-TOOL_OPTIONS = ("seconds", "rounds", "redis", "etcd", "data")
+TOOL_OPTIONS = ("seconds", "rounds", "keys", "redis", "etcd")
 
 
 class Options(Struct):
-    only: Annotated[Sequence[str], "sections to measure", {"metavar": "NAME"}] = tuple(SECTIONS)
+    only: Annotated[Sequence[str], f"parts, or sections: {', '.join(SECTIONS)}", {"metavar": "NAME"}] = tuple(PARTS)
     render: Annotated[bool, "render the saved results without measuring"] = False
     seconds: Annotated[float, "duration of each round (default: depends on the section)"] = 0.0
     rounds: Annotated[int, "number of rounds (default: depends on the section)"] = 0
+    keys: Annotated[int, "number of keys, in sections that can vary it (default: depends on the section)"] = 0
     redis: RedisServer = "redis-server"
     etcd: Annotated[str, "the etcd executable", {"metavar": "PATH"}] = "etcd"
     data: Annotated[Path | None, "directory that keeps the initial data of service-level for later runs"] = None
-    web_baseline: Annotated[str, "add this release to the section web", {"choices": web_sessions.BASELINES}] = ""
     folder: Annotated[Path, "output directory"] = PUBLISHED.parent
 
 
@@ -58,8 +62,8 @@ class Report(CheckedResult):
 
 
 def run(options: Options) -> Report:
-    names = [] if options.render else options.only
-    _check_usage(names, options)
+    names = [] if options.render else select_sections(options.only)
+    _check_programs(names, options)
     path = options.folder / SAVED
     report = _read(path) if path.exists() or options.render else Report()
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -77,29 +81,37 @@ def show(report: Report) -> None:
         print("not measured yet:", *missing)
 
 
+def select_sections(names: Sequence[str]) -> list[str]:
+    """Return the named sections and those of the named parts, each once. Raises: WrongUsage."""
+    sections = [section for name in names for section in PARTS.get(name, [name])]
+    if unknown := [name for name in sections if name not in SECTIONS]:
+        choices = ", ".join([*SECTIONS, *PARTS])
+        remedy = f"choose from {choices}, or run tools/bench.py --help to list the other benchmarks"
+        raise WrongUsage(f"the report has no section {unknown[0]!r}: {remedy}")
+    return list(dict.fromkeys(sections))
+
+
 def tool_options(name: str, options: Options) -> Any:
     """Return the published options of a section's tool, with the user's changes."""
-    tool = SECTIONS[name].tool
-    accepted = [option for option in TOOL_OPTIONS if option in tool.Options.__struct_fields__]
+    section = SECTIONS[name]
+    accepted = [option for option in TOOL_OPTIONS if option in section.options.__struct_fields__]
     values = {option: value for option in accepted if (value := getattr(options, option))}
-    if tool is peers:  # Its defaults include unpublished rows, and it can compare several versions of a program.
+    if section.tool is peers:  # It can compare several versions of a program.
         values |= {"redis": [options.redis], "etcd": [options.etcd]}
-        return replace(peers.PUBLISHED, **values)
-    if tool is web_sessions:
-        values["baseline"] = options.web_baseline
-    return tool.Options(**values)
+    if section.tool is service_level:  # The option of the same name in `volume` needs a directory of another form.
+        values["data"] = options.data
+    return replace(section.options, **values)
 
 
-def _check_usage(names: Sequence[str], options: Options) -> None:
-    """Raise WrongUsage if a section does not exist, or lacks a program."""
-    if unknown := [name for name in names if name not in SECTIONS]:
-        remedy = f"choose from {', '.join(SECTIONS)}, or run tools/bench.py --help to list the other benchmarks"
-        raise WrongUsage(f"the report has no section {unknown[0]!r}: {remedy}")
-    accepted = {option for name in names for option in SECTIONS[name].tool.Options.__struct_fields__}
+def _check_programs(names: Sequence[str], options: Options) -> None:
+    """Raise WrongUsage if a section lacks a program."""
+    accepted = {option for name in names for option in SECTIONS[name].options.__struct_fields__}
     if "redis" in accepted:
         find_program(options.redis)
     if "etcd" in accepted:
         require_supported_etcd(options.etcd)
+    if any(SECTIONS[name].tool is sentinel_clients for name in names) and (reason := why_missing()):
+        raise WrongUsage(reason)
 
 
 def _read(path: Path) -> Report:

@@ -155,8 +155,12 @@ def tabulate(by_size: dict[int, Costs]) -> dict[str, dict[str, str]]:
     }
 
 
+def implied_capacity(rounds: list[Cost], smallest: list[Cost]) -> float:
+    """Return a cluster's capacity relative to the smallest cluster, if each node had its own core."""
+    return median(each.busiest_us for each in smallest) / median(each.busiest_us for each in rounds)
+
+
 def _format_costs(rounds: list[Cost], smallest: list[Cost]) -> str:
     fields = ("cpu_us",) if rounds[0].calls is None else ("calls", "client_calls")
     figures = "; ".join(format_figure([getattr(each, field) for each in rounds]) for field in fields)
-    capacity = median(each.busiest_us for each in smallest) / median(each.busiest_us for each in rounds)
-    return f"{figures}; {median(each.frames for each in rounds):.2f}; {capacity:.1f}"
+    return f"{figures}; {median(each.frames for each in rounds):.2f}; {implied_capacity(rounds, smallest):.1f}"

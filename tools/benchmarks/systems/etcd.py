@@ -156,17 +156,10 @@ def followers_and_leader(ports: Iterable[int]) -> list[int]:
 @contextmanager
 def etcd(program: str) -> Iterator[EtcdSystem]:
     """Start and fill an etcd cluster. Raises: ClusterFailed, SystemFailed."""
-    with running_members(program) as members:
-        yield EtcdSystem(members)
-
-
-@contextmanager
-def running_members(program: str) -> Iterator[dict[int, Server]]:
-    """Start three members and yield them by client port. Raises: ClusterFailed, SystemFailed."""
     ports = free_node_ports()
     commands = member_commands(program, [(HOST, port) for port in ports])
     with running(commands, partial(are_healthy, ports)) as servers:
-        yield dict(zip(ports, servers, strict=True))
+        yield EtcdSystem(dict(zip(ports, servers, strict=True)))
 
 
 def member_commands(program: str, addresses: Sequence[tuple[str, int]]) -> list[list[str]]:

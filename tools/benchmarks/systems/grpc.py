@@ -20,7 +20,6 @@ class Calls:
 
     def __init__(self) -> None:
         self.outgoing = [PREFACE, frame(SETTINGS, 0, 0, b"")]
-        self.bodies: list[bytes] | None = None  # If set, the payloads of all DATA frames are appended.
         self._stream = 1
         self._received = bytearray()
         self._window_used = 0
@@ -47,8 +46,6 @@ class Calls:
         for kind, flags, stream, begin, end in frames_in(self._received):
             if kind == DATA:
                 self._window_used += end - begin
-                if self.bodies is not None:
-                    self.bodies.append(bytes(self._received[begin:end]))
                 if end - begin >= self._open[stream][1]:
                     self._answered.add(stream)
             elif (kind == RESET or (kind == HEADERS and flags & END_STREAM)) and stream in self._open:

@@ -58,16 +58,21 @@ class Result(CheckedResult):
 
 
 def run(options: Options) -> Result:
-    with running_cluster("expiry", memory=False) as cluster:
-        with Client(*cluster.addresses, deadline_ms=int(READY_SECONDS * 1000)) as client:
-            client.create_bucket(BUCKET, consistency=options.consistency)
-        result = asyncio.run(_measure(cluster, options))
+    result = measure(options)
     if result.growth > GROWTH_MAX:
         result.problems.append(f"the backlog grew by a factor of {result.growth:.2f}, more than {GROWTH_MAX}")
     return result
 
 
-async def _measure(cluster: KillableCluster, options: Options) -> Result:
+def measure(options: Options) -> Result:
+    """Apply the load to a new cluster. Raises: ClusterFailed."""
+    with running_cluster("expiry", memory=False) as cluster:
+        with Client(*cluster.addresses, deadline_ms=int(READY_SECONDS * 1000)) as client:
+            client.create_bucket(BUCKET, consistency=options.consistency)
+        return asyncio.run(_write_and_observe(cluster, options))
+
+
+async def _write_and_observe(cluster: KillableCluster, options: Options) -> Result:
     puts: Counter[str] = Counter()
     numbers = count()
 

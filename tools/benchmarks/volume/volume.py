@@ -35,7 +35,12 @@ from zdynamo.devtools.load import LoadGenerator
 Step = Literal["load", "commands", "restart", "crash", "backup"]
 IN_FLIGHT = 64
 SAMPLED_KEYS = 500_000  # The load cycles through this many random keys.
-ENVIRONMENT = {"ZDYNAMO_STORAGE_DURABILITY": "always", "ZDYNAMO_LIMITS_HINT_COUNT_MAX": "0"}
+MEMORY_MIB = 256  # The default depends on the machine.
+ENVIRONMENT = {
+    "ZDYNAMO_STORAGE_DURABILITY": "always",
+    "ZDYNAMO_STORAGE_MEMORY_BYTES": f"{MEMORY_MIB}MiB",
+    "ZDYNAMO_LIMITS_HINT_COUNT_MAX": "0",
+}
 
 
 class Options(Struct):

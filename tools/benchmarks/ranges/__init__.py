@@ -1,1 +1,0 @@
-"""Range reads, compared with etcd."""
