@@ -12,7 +12,7 @@ with different node IDs.
 
     tools/bench.py balance
     tools/bench.py balance --clusters 50 --json
-    tools/bench.py balance --plot docs/images/balance.svg
+    tools/bench.py balance --plot balance.svg
 """
 
 from collections import defaultdict
