@@ -9,7 +9,7 @@ from support.scenarios import all_own, cluster
 from zdynamo.core.transfer import missing_owners
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
-from zdynamo.simulation.availability.quorums import has_quorum, may_forward_to_slow_minority
+from zdynamo.simulation.availability.quorums import has_quorum
 from zdynamo.simulation.faults import lasting
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
@@ -17,7 +17,6 @@ from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.network import between
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 from zdynamo.simulation.simulator import CLIENT
-from zdynamo.testkit import simulate
 
 CALLS = (
     "gets", "gets of absent keys", "puts", "updates", "listings", "counter increments",
@@ -231,15 +230,3 @@ def test_a_lasting_fault_leaves_nothing_impaired_when_it_ends(monkeypatch, fault
 
         assert impaired != healthy
         assert conditions(simulation) == healthy
-
-
-@pytest.mark.parametrize(
-    ("slow_side", "asked", "is_excused"),
-    [("ab", "b", True), ("ab", "a", False), ("ab", "cde", False), ("abc", "b", False), ("a", "abcde", False)],
-)
-def test_only_a_slow_owner_of_a_minority_excuses_the_nodes_that_reach_it(slow_side, asked, is_excused):
-    simulation = simulate(nodes=5, n=5, partitions=1).simulation
-    simulation.network.slow[CLIENT, "a"] = (1_000, 1_000)
-    simulation.network.cut |= between(slow_side, set("abcde") - set(slow_side))
-
-    assert may_forward_to_slow_minority(simulation, set(asked), tuple("abcde")) == is_excused

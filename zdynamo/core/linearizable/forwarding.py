@@ -4,12 +4,16 @@ A late request is no reason to try the next owner: if all nodes are slow, a seco
 forwarding node pings the owners instead, and moves on from one that *lags* behind a majority (`peers/round_trips.py`)
 by more than its work explains (`takeover.py`). It also moves on after half of the remaining time, because an owner can
 answer pings without reaching a majority.
+
+While a majority of the owners is down, no owner can lag behind one. The request will then most likely fail, and its
+client needs time to try the other side of a network partition. The request therefore skips any owner whose round trips
+would take more than `DEADLINE_SHARE` of its time. A faster owner still gets it, because that one may reach a majority.
 """
 
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.forwarding import ROUND_TRIPS, Coordinate, Forwarding, Forwards
 from zdynamo.core.events import Effect
-from zdynamo.core.linearizable.takeover import TakeoverRule
+from zdynamo.core.linearizable.takeover import DEADLINE_SHARE, TakeoverRule
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.protocol.cluster import NodeId
 
@@ -48,8 +52,12 @@ class ProposerForwards(Forwards):
         return [owner for owner in owners if owner not in excluded and not self._placement.is_down(owner)]
 
     def prompt_peers(self, operation: ProposerForwarding) -> list[NodeId]:
-        """Return the available owners of a request that lag by no more than their work explains, in order."""
-        return self._select_prompt(operation, self._lags_ms(operation.owners))
+        """Return the available owners that are fast enough to receive a request, in order."""
+        prompt = self._select_prompt(operation, self._lags_ms(operation.owners))
+        if not self._placement.is_majority_down(operation.owners):
+            return prompt
+        delay_ms_max = DEADLINE_SHARE * operation.message.deadline_ms / ROUND_TRIPS
+        return [peer for peer in prompt if self._round_trips.delay_ms(peer) <= delay_ms_max]
 
     def _lags_ms(self, owners: tuple[NodeId, ...]) -> dict[NodeId, int]:
         """Return how far each available peer lags behind a majority of the owners."""

@@ -116,7 +116,7 @@ class LinearizableRequests(Service):
             return self._forwards.begin(forwarding, [*prompt, placement.me])
         states = [placement.members[owner].state for owner in earlier if owner in placement.members]
         relayed = command.relay(command) if command.relay and "unreachable" in states else []
-        compared = owners if self._forwards.available_peers(earlier) else ()  # Pings show when a lag has ended.
+        compared = owners if self._forwards.available_peers(earlier) else ()  # Pings show when a delay has ended.
         return relayed or self._vote_or_propose(command, message) + self._forwards.ping(compared)
 
     def _relay(self, message: DataRequest, hops: int, command: Command) -> list[Effect]:
@@ -134,12 +134,14 @@ class LinearizableRequests(Service):
         owners = placement.readers[command.partition]
         if hops >= HOPS_MAX or (hops and placement.me in owners):
             return answer(command.origin, Refused(message.request, NOT_VOTING, retry=True))
-        candidates = [owner for owner in owners if owner != placement.me and not placement.is_down(owner)]
-        if not candidates:
-            reason = f"no voting owner is reachable; down: {placement.names_of_down(owners) or 'none'}"
-            return answer(command.origin, QuorumNotMet(message.request, majority_of(owners), 0, reason))
         forwarding = self._new_forwarding(command, message, hops)
-        candidates = self._forwards.prompt_peers(forwarding) or candidates
+        candidates = self._forwards.prompt_peers(forwarding)
+        if not candidates and not placement.is_majority_down(owners):
+            candidates = list(placement.others_up(owners))
+        if not candidates:
+            reason = f"too few voting owners are reachable; down: {placement.names_of_down(owners) or 'none'}"
+            failure = QuorumNotMet(message.request, majority_of(owners), 0, reason)
+            return answer(command.origin, failure) + self._forwards.ping(owners)  # Pings show when a delay has ended.
         return self._forwards.begin(forwarding, candidates)
 
     def _new_forwarding(self, command: Command, message: DataRequest, hops: int) -> ProposerForwarding:
