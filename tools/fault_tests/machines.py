@@ -14,25 +14,17 @@ from deployment import ROOT
 from harness.cluster import run_folder, run_zdynamo
 from harness.runner import CheckedResult, Seed, random_seed
 from msgspec import Struct, field
-from msgspec.structs import asdict, replace
+from msgspec.structs import replace
 
 from fault_tests.experiment import history
-from fault_tests.experiment.backups import read_restored_keys
-from fault_tests.experiment.convergence import REPLICAS, converge
 from fault_tests.experiment.evidence import keep_evidence
-from fault_tests.experiment.plan import LinearizableMix, LinearizablePlan, LoadPlan
 from fault_tests.experiment.verdict import judge
-from fault_tests.guests.cluster import DEADLINE_MS, INSTALL, GuestCluster, wait_for
-from fault_tests.guests.guest import ISOLATED, PATIENCE_SECONDS, create_network, isolate, on_host
+from fault_tests.guests.cluster import INSTALL, GuestCluster
+from fault_tests.guests.guest import ISOLATED, create_network, isolate, on_host
 from fault_tests.guests.scenarios import SCENARIOS, restore
-from fault_tests.workloads.clients import LoadClient
-from fault_tests.workloads.linearizable_workers import LinearizableWorker
-from fault_tests.workloads.workers import running, working
+from fault_tests.workloads.light_load import LightLoad
 from zdynamo.console import WrongUsage, note
 
-LOAD = LoadPlan(workers=4, rate=8, strict=0.25, lww=0.25, keys=20, sets=4, archive=200)
-LINEARIZABLE_LOAD = LinearizablePlan(workers=2, rate=6, mix=LinearizableMix(put=20, compare_and_delete=20))
-WRITES_PER_SCENARIO = 20  # Ordinary writes that the healthy cluster acknowledges before each scenario.
 UNSYNCED_MS = 1_000  # The default of `storage.flush_interval_ms`.
 
 
@@ -92,41 +84,19 @@ def announce(cluster: GuestCluster, step: str) -> None:
 
 def run_scenarios(cluster: GuestCluster, options: Options) -> None:
     """Run the scenarios under load, and record the final values, also after a restore of any backup."""
-    recorder = cluster.recorder
-    with ExitStack() as stack:
-        shared, *clients = (
-            stack.enter_context(closing(LoadClient(f"client-{number}", cluster.addresses, DEADLINE_MS)))
-            for number in range(1 + LINEARIZABLE_LOAD.workers)
-        )
-        db = shared.client
-        db.create_bucket(history.STRICT, pr=2, pw=2)
-        db.create_bucket(history.LWW, conflict="lww")
-        db.create_bucket(history.LINEARIZABLE, consistency="linearizable")
-        recorder.add(history.LinearizableHeader(list(asdict(LINEARIZABLE_LOAD.mix))))
-        workers = [
-            LinearizableWorker(number, client, recorder, LINEARIZABLE_LOAD, DEADLINE_MS, options.seed)
-            for number, client in enumerate(clients)
-        ]
-        with running(workers), working(LOAD, [shared], recorder, options.seed):
+    with closing(LightLoad(cluster.addresses, cluster.recorder, options.seed)) as load:
+        with load.running():
             for name in (name for name in SCENARIOS if name in options.only):
-                wait_for_writes(recorder)
+                load.wait_for_writes()
                 announce(cluster, name)
                 SCENARIOS[name](cluster)
                 cluster.wait_until_healthy()
         announce(cluster, "reading all keys")
-        workers[0].read_final_values()
-        converge(db, history.written_keys(recorder.lines), recorder, PATIENCE_SECONDS)
+        load.read_final_values()
         if "backup" in options.only:
             announce(cluster, "restoring the backup")
             restore(cluster)
-            recorder.add(history.RestoreStart())
-            workers[0].read_final_values()
-            read_restored_keys(db, recorder, quorum=REPLICAS)
-
-
-def wait_for_writes(recorder: history.Recorder) -> None:
-    required = recorder.acknowledged() + WRITES_PER_SCENARIO
-    wait_for(lambda: recorder.acknowledged() >= required, "the healthy cluster acknowledged too few writes")
+            load.read_restored_values()
 
 
 def judge_run(lines: Sequence[history.Line], shared_cuts: Sequence[history.FaultRecord]) -> Result:
