@@ -304,7 +304,9 @@ def test_the_restore_job_fills_the_claim_of_a_pod_from_the_backup_volume(cluster
     claim, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "restore.yaml").read_text().replace("ORDINAL", "1"))
     (template,), restoring = cluster["StatefulSet/zdynamo"]["volumeClaimTemplates"], job["spec"]["template"]["spec"]
     (container,) = restoring["containers"]
-    claims = {volume["name"]: volume["persistentVolumeClaim"]["claimName"] for volume in restoring["volumes"]}
+    claims = {
+        volume["name"]: volume.get("persistentVolumeClaim", {}).get("claimName") for volume in restoring["volumes"]
+    }
     mounted = {mount["mountPath"]: claims[mount["name"]] for mount in container["volumeMounts"]}
     subcommand, *arguments = container["args"]
 
@@ -313,6 +315,17 @@ def test_the_restore_job_fills_the_claim_of_a_pod_from_the_backup_volume(cluster
     assert (parsed["name"], mounted[str(parsed["folder"])]) == ("zdynamo-1", backups["metadata"]["name"])
     assert mounted[str(parsed["data"])] == claim["metadata"]["name"] == f"{template['metadata']['name']}-zdynamo-1"
     assert (claim["spec"], restoring["securityContext"]) == (template["spec"], pod["securityContext"])
+
+
+def test_the_restore_jobs_are_placed_like_the_nodes(pod):
+    _, job = yaml.safe_load_all(
+        (DEPLOY / "kubernetes" / "restore.yaml").read_text().replace("zdynamo-restore", "zdynamo")
+    )
+    restoring = job["spec"]["template"]["spec"]
+
+    for rule in "affinity", "topologySpreadConstraints":
+        assert restoring[rule] == pod[rule]
+    assert restoring["containers"][0]["resources"] == pod["containers"][0]["resources"]
 
 
 def test_a_deleted_pod_serves_until_its_services_drop_it_and_then_has_time_to_stop(cluster, pod):

@@ -8,6 +8,8 @@ metadata:
   name: zdynamo-backups
   labels: {app: zdynamo-backup}
 spec:
+  # A restore mounts this volume on the machine of every data volume. If those are bound to a machine or a zone, use
+  # ReadWriteMany, and a storageClassName that all machines can mount, such as NFS.
   accessModes: [ReadWriteOnce]
   resources:
     # (--keep + 1) times all data volumes: a backup copies every node, and is complete before an older one is deleted.
@@ -53,6 +55,10 @@ spec:
                   value: zdynamo:7400
                 - name: ZDYNAMO_TOKEN
                   valueFrom: {secretKeyRef: {name: zdynamo-backup, key: token}}
+              # A namespace with a resource quota rejects pods without these.
+              resources:
+                requests: {cpu: 100m, memory: 256Mi}
+                limits: {memory: 2Gi}
               volumeMounts:
                 - {name: backups, mountPath: /backups}
               securityContext:
