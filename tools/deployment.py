@@ -144,9 +144,9 @@ def check_alerts(folder: Path, zdynamo: str) -> None:
     wait_for(", ".join(sorted(expected)), lambda: expected <= alert_names('ALERTS{alertstate="firing"}'))
 
 
-def read_commands(heading: str) -> list[str]:
+def read_commands(heading: str, page: Path = MANUAL) -> list[str]:
     """Return the code blocks of a section of the manual."""
-    section = MANUAL.read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    section = page.read_text().partition(f"# {heading}\n")[2].partition("\n## ")[0]
     return [textwrap.dedent(block) for block in re.findall(r"```\w*\n(.*?) *```", section, re.DOTALL)]
 
 

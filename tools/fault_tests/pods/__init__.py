@@ -1,0 +1,1 @@
+"""The procedures, the workload and the throwaway cluster of the Kubernetes test."""
