@@ -8,7 +8,7 @@ from support.memberships import WALL_MS, LoneMembership
 from support.nodes import member
 
 from zdynamo.core.membership.events import QuerySeed, SeedResponded, StopNode
-from zdynamo.core.membership.id_conflict import RESPONSE_MS, SILENCE_MS
+from zdynamo.core.membership.id_conflict import RESPONSE_MS
 from zdynamo.protocol.client import Refused, Topology
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.gossip import Rumor
@@ -182,13 +182,27 @@ def test_a_clone_whose_name_resolves_to_itself_never_stops_its_original():
 
 
 def test_a_younger_process_at_another_address_never_stops_the_older_one():
-    a = LoneMembership()
-    a.ms += 10_000
-    answer = replace(conflict_seen(a), uptime_ms=5_000, level=NEWEST)
+    old, new = replaced_pair().values()
 
-    a.ms += SILENCE_MS
+    for _ in range(20):
+        old.ms += RESPONSE_MS
+        old.rumor(new.me)
+        new.rumor(old.me)
 
-    assert not stops(a, answer)
+        assert not stops(old, topology_of(new))
+
+
+def test_a_network_partition_does_not_count_as_time_in_which_the_other_process_responded():
+    old, new = replaced_pair().values()
+    for delay_ms in 0, 60_000:  # Both refute at the same time, and both query after the partition.
+        old.ms, new.ms = old.ms + delay_ms, new.ms + delay_ms
+        records = old.me, new.me
+        effects = old.rumor(records[1]), new.rumor(records[0])
+    assert all(QuerySeed("a:1") in each for each in effects)
+
+    results = old.step(SeedResponded("a:1", topology_of(new))), new.step(SeedResponded("a:1", topology_of(old)))
+
+    assert [any(isinstance(effect, StopNode) for effect in each) for each in results] == [False, True]
 
 
 def test_the_older_process_resumes_if_the_one_at_its_address_stops_responding():

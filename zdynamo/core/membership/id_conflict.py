@@ -9,7 +9,8 @@ stops only after the other one has responded directly, never because of gossip a
 
 The older process also stops if its own address leads to the other one, as after the replacement of a pod. The new
 process then queries only itself, and would never stop. With stale DNS answers, however, each may reach the other. The
-older process therefore first refutes nothing for a while, so that the other one has no reason to query it and stop too.
+older process therefore refutes nothing while the other responds, and stops only after several responses. By then, the
+other one has either stopped, or has no reason to query it.
 """
 
 from zdynamo.core.membership.cluster_state import ClusterState
@@ -20,7 +21,7 @@ from zdynamo.protocol.levels import EPOCH_LEVEL
 
 SIGHTINGS = 2  # Conflicting records required from one process. The first may predate this node's restart.
 RESPONSE_MS = 2_000  # How long to withhold refutations while the other process has not responded.
-SILENCE_MS = 10_000  # How long the older process refutes nothing before it stops.
+QUERIES_MAX = 6  # The older process stops after this many queries in a row. They are at least `RESPONSE_MS` apart.
 TIE_MS = 50  # If two uptimes differ by less, the wall clocks decide.
 
 
@@ -29,9 +30,10 @@ class IdConflict:
 
     def __init__(self, cluster: ClusterState, now_ms: int) -> None:
         self._cluster = cluster
-        self._started_at_ms = self._refuted_at_ms = now_ms
+        self._started_at_ms = now_ms
         self._process_id: str | None = None
         self._sightings = 0
+        self._queries = 0  # Since the last refutation.
         self._queried_at_ms: int | None = None
 
     def on_record(self, record: MemberRecord, now_ms: int) -> list[QuerySeed] | None:
@@ -47,8 +49,9 @@ class IdConflict:
         self._sightings += 1
         self._queried_at_ms = None
         if self._sightings < SIGHTINGS:
-            self._refuted_at_ms = now_ms
+            self._queries = 0
             return None
+        self._queries += 1
         self._sightings, self._queried_at_ms = 0, now_ms
         return [QuerySeed(record.addresses.client)]
 
@@ -67,7 +70,7 @@ class IdConflict:
         # Both processes can consider themselves older, but only one can claim the earlier start.
         if address == me.addresses.client and not claims_earlier_start:
             self._sightings = SIGHTINGS  # The next record causes another query instead of a refutation.
-            return now_ms - self._refuted_at_ms >= SILENCE_MS
+            return self._queries >= QUERIES_MAX
         self._sightings, self._queried_at_ms = 0, None
         return False
 
