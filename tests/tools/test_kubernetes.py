@@ -38,7 +38,7 @@ def test_every_failed_call_of_a_python_client_fails_the_run():
 
 def test_only_the_kubeconfig_of_the_option_is_read_and_commands_use_a_copy(monkeypatch, tmp_path):
     kubectl = tmp_path / "kubectl"
-    kubectl.write_text(f'#!/bin/sh\necho "$KUBECONFIG $*" >>{tmp_path}/calls\n[ "$1" = --kubeconfig ]\n')
+    kubectl.write_text(f'#!/bin/sh\necho "$KUBECONFIG $*" >>{tmp_path}/calls\n[ "$1" != get ]\n')
     kubectl.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
     monkeypatch.setenv("KUBECONFIG", "/production")
@@ -46,8 +46,9 @@ def test_only_the_kubeconfig_of_the_option_is_read_and_commands_use_a_copy(monke
     with pytest.raises(CheckFailed, match="get nodes"):
         kubernetes.run(cluster.Options(kubeconfig="/chosen"))
 
-    copy, first_command = (tmp_path / "calls").read_text().splitlines()
+    copy, selection, first_command = (tmp_path / "calls").read_text().splitlines()
     assert copy.startswith("kubeconfig --kubeconfig /chosen config view")
+    assert selection.startswith("kubeconfig config set-context --current --namespace zdynamo-test-")
     assert first_command.startswith("kubeconfig get nodes")
 
 

@@ -8,6 +8,7 @@ import os
 import shlex
 import shutil
 import tempfile
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 from subprocess import PIPE, Popen
@@ -25,12 +26,13 @@ from fault_tests.pods.cluster import Cluster, Options
 from fault_tests.pods.procedures import PROCEDURES
 from zdynamo.console import WrongUsage, note
 
+CACHE = Path("/var/cache/zdynamo-kubernetes")
 THROWAWAY = Path(__file__).parent / "pods" / "throwaway"
 
 
 class Result(CheckedResult):
     acknowledged: int  # Ordinary writes.
-    calls: dict[str, dict[str, int]]  # By step.
+    calls: dict[str, Counter[str]]  # By step.
     not_run: dict[str, str]  # What each of these procedures needs.
 
 
@@ -42,6 +44,8 @@ def run(options: Options) -> Result:
         available = {"", *(connect if options.kubeconfig else start_throwaway)(cluster, cleanup)}
         selected = {name: each for name, each in PROCEDURES.items() if name in (options.only or PROCEDURES)}
         not_run = {name: needs for name, (_, needs) in selected.items() if needs not in available}
+        if options.only and not_run:
+            raise WrongUsage("; ".join(f"{name} needs {needs}" for name, needs in not_run.items()))
         on_failure.callback(keep_evidence, cluster)
         cluster.install()
         with cluster.workload():
@@ -60,14 +64,14 @@ def run(options: Options) -> Result:
 
 def show(result: Result) -> None:
     names = "python", "python_failed", "redis", "redis_failed"
-    rows = [(step, *(counts.get(name, 0) for name in names)) for step, counts in result.calls.items()]
+    rows = [(step, *(counts[name] for name in names)) for step, counts in result.calls.items()]
     show_rows(("STEP", "PYTHON CALLS", "FAILED", "REDIS CALLS", "FAILED"), rows)
     print(f"{result.acknowledged:,} acknowledged ordinary writes and all linearizable calls were checked")
     for name, needs in result.not_run.items():
         print(f"not run: {name}, which needs {needs}")
 
 
-def find_failed_calls(calls: dict[str, dict[str, int]]) -> list[str]:
+def find_failed_calls(calls: dict[str, Counter[str]]) -> list[str]:
     """Python clients must fail no call, except in the step that stops all nodes."""
     failed = {step: counts["python_failed"] for step, counts in calls.items() if step != "refused-restore"}
     return [f"{count} calls of the Python clients failed during {step}" for step, count in failed.items() if count]
@@ -77,6 +81,7 @@ def connect(cluster: Cluster, cleanup: ExitStack) -> set[str]:
     """Copy the user's kubeconfig, because the manual's commands change its context. Return what the cluster offers."""
     original = shlex.quote(os.path.abspath(cluster.options.kubeconfig))
     cluster.sh(f"kubectl --kubeconfig {original} config view --minify --flatten >kubeconfig")
+    cluster.sh(f"kubectl config set-context --current --namespace {cluster.namespace}")
     taints = cluster.sh("kubectl get nodes --no-headers -o 'custom-columns=:.spec.taints[*].effect'")
     machines = taints.count("<none>")
     if machines < 3:
@@ -91,19 +96,19 @@ def start_throwaway(cluster: Cluster, cleanup: ExitStack) -> set[str]:
     has_programs = shutil.which("mmdebstrap") and shutil.which("micromamba")
     if os.geteuid() != 0 or not Path("/sys/fs/cgroup/freezer").is_dir() or not has_programs:
         raise WrongUsage("a throwaway cluster needs root, cgroup v1, mmdebstrap and micromamba: else pass --kubeconfig")
-    options, cache = cluster.options, Path(cluster.options.cache).resolve()
+    options = cluster.options
     options.image, options.previous_image = "zdynamo:latest", "zdynamo:previous"
     options.shared_class, volumes = ("shared", "local") if options.local_volumes else ("", "network")
-    cache.mkdir(mode=0o700, parents=True, exist_ok=True)
-    note(f"updating {cache}, which takes several minutes the first time")
-    cleanup.enter_context(FileLock(cache / "lock"))
-    os.environ.update(CACHE=str(cache), THROWAWAY=str(THROWAWAY), CHECKOUT=str(options.checkout.resolve()))
+    CACHE.mkdir(mode=0o700, parents=True, exist_ok=True)
+    note(f"updating {CACHE}, which takes several minutes the first time")
+    cleanup.enter_context(FileLock(CACHE / "lock"))
+    os.environ.update(CACHE=str(CACHE), THROWAWAY=str(THROWAWAY), CHECKOUT=str(options.checkout.resolve()))
     shell(f'"$THROWAWAY" download "$CHECKOUT" {COMMITS[PREVIOUS]}', timeout_s=BUILD_SECONDS)
     note("building the images, and starting five machines")
     process = cleanup.enter_context(Popen([THROWAWAY, "up", volumes], stdin=PIPE, stdout=PIPE, start_new_session=True))
     if not (process.stdout and process.stdout.readline()):
-        raise CheckFailed(f"the cluster did not start: see the logs in {cache}/root/state")
-    shutil.copy(cache / "root/state/kubeconfig", cluster.folder)
+        raise CheckFailed(f"the cluster did not start: see the logs in {CACHE}/root/state")
+    shutil.copy(CACHE / "root/state/kubeconfig", cluster.folder)
     cluster.prelude += """
         inside() { "$THROWAWAY" run sh -ec "$1"; }
         kubectl() { no_proxy='*' nsenter -n -t "$(cat "$CACHE/pid")" "$CACHE/kubernetes/bin/kubectl" "$@"; }

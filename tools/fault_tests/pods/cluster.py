@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,11 +24,7 @@ MANUAL = ROOT / "docs" / "operations" / "kubernetes.md"
 [SELECT_NAMESPACE] = read_commands("Kubernetes (k8s)", MANUAL)
 INSTALL, ADMIN = read_commands("Install", MANUAL)
 COMMAND_SECONDS = 360
-WORKLOAD_PACKAGES = [
-    ROOT / "tools/fault_tests",
-    ROOT / "tools/harness",
-    *map(Path, [*redis.__path__, *psutil.__path__]),
-]
+WORKLOAD_PACKAGES = [ROOT / "tools/fault_tests", ROOT / "tools/harness", *redis.__path__, *psutil.__path__]
 CLIENT_POD = """{"spec": {"enableServiceLinks": false, "containers": [{"name": "client", "command": ["sleep", "2h"],
     "imagePullPolicy": "IfNotPresent", "resources": {"requests": {"cpu": "300m"}, "limits": {"memory": "1Gi"}},
     "securityContext": {"runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
@@ -38,7 +35,6 @@ class Options(Struct):
     only: Annotated[Sequence[str], "procedures to run (default: all)", {"metavar": "NAME"}] = ()
     checkout: Annotated[Path, "checkout with the manifests and the Dockerfile (default: this one)"] = ROOT
     local_volumes: Annotated[bool, "bind each volume of the throwaway cluster to one machine"] = False
-    cache: Annotated[str, "directory of the throwaway cluster", {"metavar": "PATH"}] = "/var/cache/zdynamo-kubernetes"
     kubeconfig: Annotated[str, "use this file's cluster instead of a throwaway one", {"metavar": "PATH"}] = ""
     image: Annotated[str, "with --kubeconfig, the image to test"] = "zdynamo:latest"
     previous_image: Annotated[str, "with --kubeconfig, the image of the previous release"] = ""
@@ -53,7 +49,7 @@ class Cluster:
         self.options = options
         self.namespace = f"zdynamo-test-{os.urandom(4).hex()}"
         self.prelude = f"{ADMIN}export KUBECONFIG=kubeconfig KUBECACHEDIR=cache\n"  # Precedes every script.
-        self.calls: dict[str, dict[str, int]] = {}  # By step.
+        self.calls: dict[str, Counter[str]] = {}  # By step.
 
     def sh(self, script: str) -> str:
         """Run a script, and return its output. Raises: CheckFailed."""
@@ -78,23 +74,22 @@ class Cluster:
     def install(self) -> None:
         """Install the manifests with small volumes, under a quota and the strictest pod policy."""
         note(f"installing in the namespace {self.namespace}")
-        image = self.options.image
         for manifest in (self.options.checkout / "configs/deploy/kubernetes").glob("*.yaml"):
             shutil.copy(manifest, self.folder)
-            self.edit(manifest.name, "zdynamo:latest", image)
+            self.edit(manifest.name, "zdynamo:latest", self.options.image)
             self.edit(manifest.name, r"storage: \d+Gi", "storage: 1Gi")
         self.sh(SELECT_NAMESPACE.replace("storage", self.namespace))
         self.sh(f"kubectl label namespace {self.namespace} pod-security.kubernetes.io/enforce=restricted")
         self.sh("kubectl create quota test --hard=requests.cpu=4,requests.memory=6Gi,limits.memory=16Gi")
         self.sh(INSTALL)
-        self.sh(f"kubectl run client --image {image} --override-type strategic --overrides '{CLIENT_POD}'")
+        self.sh(f"kubectl run client --image {self.options.image} --override-type strategic --overrides '{CLIENT_POD}'")
         self.sh("kubectl wait --for=condition=ready --timeout=5m pod/client")
         self.wait_until_healthy()
 
     @contextmanager
     def workload(self) -> Iterator[None]:
         """Run `load.py` in the pod `client`, whose image lacks the packages that it imports."""
-        packages = " ".join(f"-C '{path.parent}' {path.name}" for path in WORKLOAD_PACKAGES)
+        packages = " ".join(f"-C '{path.parent}' {path.name}" for path in map(Path, WORKLOAD_PACKAGES))
         self.sh("zdynamo token app --key cluster.key --write '*' >token")
         self.sh(f"tar -c --exclude=__pycache__ token {packages} | kubectl exec -i client -- tar -x")
         start = f"ZDYNAMO_TOKEN=$(cat token) python3 -um fault_tests.pods.load {self.namespace}"
@@ -120,4 +115,4 @@ class Cluster:
         note(f"{time.strftime('%T')} {name}")
         yield
         self.wait_until_healthy(pods)
-        self.calls[name] = self.tell_workload(name)
+        self.calls.setdefault(name, Counter()).update(self.tell_workload(name))

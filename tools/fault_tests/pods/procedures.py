@@ -102,7 +102,7 @@ def refused_restore(cluster: Cluster) -> None:
     back_up(cluster)
     with cluster.step("refused-restore"):
         cluster.sh("".join(STOP) + CREATE_JOBS)
-        if "timed out" not in cluster.sh(f"({CONFIRM.replace('--timeout=5m', '--timeout=5s')}) 2>&1 || true"):
+        if "condition on pods/" not in cluster.sh(f"({CONFIRM.replace('--timeout=5m', '--timeout=5s')}) 2>&1 || true"):
             raise CheckFailed("the restore has not refused a backup volume that is local to one machine")
         cluster.sh(START + RESUME)
 
