@@ -40,8 +40,8 @@ def marked_down(sim, node):
     return {member.record.name for member in members if member.state == "down"}
 
 
-def read(sim, node):
-    return send_request(sim.simulation, node, Get(request_id(), "", 5_000, BUCKET, KEY))
+def read(sim, node, deadline_ms=5_000):
+    return send_request(sim.simulation, node, Get(request_id(), "", deadline_ms, BUCKET, KEY))
 
 
 def distant_client(sim, delay_ms):
@@ -99,7 +99,8 @@ def test_a_node_forwards_to_a_slow_owner_that_reaches_a_majority():
     assert type(read(sim, outsider)) is Found
 
 
-def test_a_node_that_has_marked_a_majority_down_still_forwards_to_an_owner_with_a_short_delay():
+@pytest.mark.parametrize("deadline_ms", [300, 5_000])
+def test_a_node_that_has_marked_a_majority_down_still_forwards_to_an_owner_with_a_short_delay(deadline_ms):
     sim = cluster(nodes=9, n=3)
     bridge, *far = sim.owners(KEY, bucket=BUCKET)
     outsiders = sorted(set(sim.names) - {bridge, *far})
@@ -111,4 +112,4 @@ def test_a_node_that_has_marked_a_majority_down_still_forwards_to_an_owner_with_
     # Only the bridge reaches the far owners, and it is not always among the relays of a ping.
     sim.simulation.run_until(lambda: marked_down(sim, node) == set(far), 60_000)
 
-    assert type(read(sim, node)) is Found
+    assert type(read(sim, node, deadline_ms)) is Found

@@ -8,12 +8,13 @@ answer pings without reaching a majority.
 While a majority of the owners is down, no owner can lag behind one. The request will then most likely fail, and its
 client needs time to try the other side of a network partition. The request therefore skips any owner whose round trips
 would take more than `DEADLINE_SHARE` of its time. A faster owner still gets it, because that one may reach a majority.
+So does one within `QUEUE_MS_MAX`, however short the deadline, because it may only be busy or distant.
 """
 
 from zdynamo.core.context import NodeContext
 from zdynamo.core.coordinator.forwarding import ROUND_TRIPS, Coordinate, Forwarding, Forwards
 from zdynamo.core.events import Effect
-from zdynamo.core.linearizable.takeover import DEADLINE_SHARE, TakeoverRule
+from zdynamo.core.linearizable.takeover import DEADLINE_SHARE, QUEUE_MS_MAX, TakeoverRule
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.protocol.cluster import NodeId
 
@@ -56,7 +57,7 @@ class ProposerForwards(Forwards):
         prompt = self._select_prompt(operation, self._lags_ms(operation.owners))
         if not self._placement.is_majority_down(operation.owners):
             return prompt
-        delay_ms_max = DEADLINE_SHARE * operation.message.deadline_ms / ROUND_TRIPS
+        delay_ms_max = max(QUEUE_MS_MAX, DEADLINE_SHARE * operation.message.deadline_ms / ROUND_TRIPS)
         return [peer for peer in prompt if self._round_trips.delay_ms(peer) <= delay_ms_max]
 
     def _lags_ms(self, owners: tuple[NodeId, ...]) -> dict[NodeId, int]:
