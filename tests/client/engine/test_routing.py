@@ -10,7 +10,7 @@ from msgspec.structs import astuple, replace
 from zdynamo.client.api.convergent import make_counter_add
 from zdynamo.client.engine.policy import retry_policy
 from zdynamo.client.engine.routing import RUN_BYTES_MAX, Link, Routes
-from zdynamo.protocol.client import ListKeys
+from zdynamo.protocol.client import Delete, ListKeys
 from zdynamo.protocol.cluster import MemberView
 
 
@@ -67,6 +67,8 @@ def test_the_shortcut_to_the_longest_run_chooses_like_the_comparison_of_all_owne
         (replace(PUT, context=b"seen"), 0, "run"),
         (replace(PUT, context=b"seen", condition="unchanged"), 0, "first"),
         (replace(PUT, context=b"seen", condition="unchanged"), 2, "run"),
+        (Delete(bytes(16), "", 0, "default", b"k"), 0, "first"),
+        (Delete(bytes(16), "", 0, "default", b"k", context=b"seen"), 0, "first"),
         (make_counter_add("k", "counters", amount=1, id="once"), 0, "first"),
         (make_counter_add("k", "counters", amount=1, id=None), 0, "run"),
     ],
