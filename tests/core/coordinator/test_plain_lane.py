@@ -9,9 +9,11 @@ from support.nodes import LoneNode, delete, get, put, request_id, responses, sen
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
 from zdynamo.core.coordinator.batch import BATCH_ENTRIES_MAX
 from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX
+from zdynamo.core.events import FromClients
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import RECEIPT, Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.client import Vote
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import FetchReplicas, ReplicasAgreed, ReplicaStored, StoreReplica, StoreReplicas
 from zdynamo.protocol.traces import SAMPLED, packed
@@ -104,6 +106,17 @@ def test_only_the_first_request_with_the_same_options_takes_the_general_path():
     assert len(responses(answered)) == len(KEYS) + 2
 
 
+def test_a_direct_read_gets_a_vote_although_that_of_another_client_was_batched():
+    node = LoneNode()
+    store(node, b"0", version(1, value=bytes(SMALL_BYTES)))
+    node.node.congestion.clients.queued[b"congested"] = CONNECTION_BYTES_MAX
+    first, second = (get(number, KEYS[number], layout=node.view.layout.number) for number in range(2))
+
+    effects = node.step(FromClients([(b"congested", [first]), (b"client", [second])]))
+
+    assert [response.request for response in responses(effects) if type(response) is Vote] == [second.request]
+
+
 def store(node, key, *siblings):
     record = Record(VersionVector(tuple(each.dot for each in siblings)), siblings)
     assert type(node.node.replica.merge(0, node.key(key), encode_record(record), 0)) is ReplicaStored
@@ -117,11 +130,6 @@ def version(number, **fields):
 def recovering_copy(node):
     node.node.replica.partitions.of(node.key(b"1")).start_recovery("its disk was lost")
     return [get(1, b"0"), get(2, b"1")]
-
-
-def direct_read_after_a_fallback(node):
-    store(node, b"0", version(1, value=bytes(SMALL_BYTES)))
-    return [get(number, KEYS[number], layout=node.view.layout.number) for number in range(2)]
 
 
 def reads_after_votes(node):
@@ -174,7 +182,6 @@ def superseded_attempt(node):
     "prepare",
     [
         recovering_copy,
-        direct_read_after_a_fallback,
         reads_after_votes,
         exhausted_response_budget,
         full_batch,
