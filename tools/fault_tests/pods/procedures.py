@@ -114,7 +114,7 @@ def restore(cluster: Cluster) -> None:
     back_up(cluster)
     cluster.tell_workload("finish")
     note("restore")
-    cluster.sh("".join(STOP) + "kubectl delete pvc data-zdynamo-1\n" + CREATE_JOBS + CONFIRM)
+    cluster.sh("".join(STOP) + "kubectl delete pvc data-zdynamo-2\n" + CREATE_JOBS + CONFIRM)
     cluster.sh(START + RESUME)
     cluster.wait_until_healthy()
 
