@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from zdynamo.core.membership.events import SavedMembership
+from zdynamo.protocol.client import ChangeMember
 from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
@@ -107,6 +108,34 @@ def test_a_rolled_back_node_that_is_never_notified_is_detected() -> None:
     run.faults.reversions.append(("a", 500))
 
     assert "regular-reads" in {each.promise for each in run.result().violations}
+
+
+@pytest.mark.parametrize(("isolated_ms", "violations"), [(0, []), (DETECTED_WITHIN_MS, ["regular-reads"])])
+def test_a_node_rolled_back_as_its_leave_ends_must_stop_in_time(isolated_ms: int, violations: list[str]) -> None:
+    run = RandomRun(RunPlan(seed=3, nodes=4, faults=()))
+    simulation = run.simulation
+    assert run.form()
+    snapshot = simulation.disks["d"].copy(snapshot=True)
+    member = snapshot.kept.node
+    simulation.kill("d")
+    run.faults.up("d")
+    simulation.run_until(lambda: run.faults.is_known("d"))
+    simulation.request("d", ChangeMember(bytes(16), "", member, "leave"), lambda _: None)
+    simulation.tick_ms = 1
+    simulation.run_until(lambda: any(member in view.removed for view in simulation.views))
+    simulation.pause("d")  # It would otherwise learn of its removal before the reversion.
+    simulation.run_until(lambda: all(member in simulation.nodes[name].view.removed for name in "abc"))
+
+    simulation.revert_disk("d", snapshot)
+    run.faults.reversions.append(("d", simulation.time_ms))
+    simulation.network.isolate("d", "abc")
+    simulation.at(simulation.time_ms + isolated_ms, simulation.network.heal)
+    node = simulation.start("d", "a")
+    simulation.run_until(lambda: bool(node.failed))
+
+    assert "was removed from the cluster" in node.failed
+    assert "member.old_copy" not in {event.name for _, _, event in simulation.notes}
+    assert [each.promise for each in run._late_detections()] == violations
 
 
 @pytest.mark.slow

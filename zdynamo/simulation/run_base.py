@@ -331,8 +331,12 @@ class Run(ABC):
         self.violations += cluster_invariants.bounded(self.simulation)
 
     def _reversions(self) -> list[tuple[str, int, float]]:
-        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it."""
+        """Return each snapshot reversion as the node's name, its time, and the time at which the node learned of it.
+
+        A node whose leave has finished learns of its removal instead, and stops.
+        """
         detections = [(ms, node) for ms, node, event in self.simulation.notes if event.name == "member.old_copy"]
+        detections += self.simulation.departures
         return [
             (name, at_ms, min((ms for ms, node in detections if node == name and ms >= at_ms), default=math.inf))
             for name, at_ms in self.faults.reversions

@@ -77,6 +77,7 @@ class Simulation:
         self.draw_sync_ms: Callable[[], int] = lambda: 0  # Returns the duration of an fsync on a healthy disk.
         self.notes: list[tuple[int, str, LogEvent]] = []
         self.ended: list[tuple[int, str, str]] = []  # Time, name and reason for each node that stopped itself.
+        self.departures: list[tuple[int, str]] = []  # Time and name for each node that stopped after its leave.
         self._reverted_leavers: set[str] = set()  # Leaving nodes whose disks were replaced with an earlier copy.
         self.messages: Counter[type[PeerMessage]] = Counter()  # between peers
         self.forwarded: Counter[bytes] = Counter()  # How often each client request was forwarded.
@@ -179,6 +180,7 @@ class Simulation:
         """Handle a node that stopped itself. Discard its disk if it has left the cluster."""
         self.kill(name)
         if has_left or self._has_left_unaware(name):
+            self.departures.append((self.time_ms, name))
             self.lose_disk(name)
         else:
             self.ended.append((self.time_ms, name, reason))
