@@ -9,21 +9,27 @@ from zdynamo.core.events import Tick
 from zdynamo.core.ring.layout import build_layout
 from zdynamo.protocol.client import Done, OutcomeUnknown
 from zdynamo.protocol.cluster import LayoutMember
-from zdynamo.protocol.peer import FetchReplica, ReplicaRefused, ReplicaStored
+from zdynamo.protocol.peer import FetchReplica, Forward, Forwarded, ReplicaRefused, ReplicaStored
 
 TIMEOUT_MS = LIMITS.replica_timeout_ms
 
 
 class Coordinator(LoneNode):
-    """Node a with a put in progress. The owners a, b and c are in `zones`, and so are the fallbacks d, e and f."""
+    """Node a with a put in progress. The nodes a to f are in `zones`, and those that are not `owners` are fallbacks."""
 
-    def __init__(self, down="", zones="xyzxyz", **fields):
+    def __init__(self, down="", zones="xyzxyz", owners="abc", **fields):
         zone_of = dict(zip("abcdef", zones, strict=True))
         members = tuple(LayoutMember(name, zone, 1) for name, zone in zone_of.items())
-        seen = view(others="bcdef", down=down, layout=build_layout(1, "rest", members, ((0, 1, 2),) * PARTITIONS))
+        places = (tuple(map("abcdef".index, owners)),) * PARTITIONS
+        seen = view(others="bcdef", n=len(owners), down=down, layout=build_layout(1, "rest", members, places))
         located = (replace(each, record=replace(each.record, zone=zone_of[each.record.id])) for each in seen.members)
         super().__init__(replace(seen, members=tuple(located)), limits=LIMITS)
         self.first = self.submit(put(**fields))
+        while forwards := sent(self.first, Forward):  # No owner completes the write, so this node takes over.
+            ((owner, forward),) = forwards
+            unknown = OutcomeUnknown(forward.message.request, needed=2, got=1)
+            self.first = self.receive(owner, Forwarded(forward.request, unknown))
+        self.first += self.answer_reads(self.first)
         self.number = request_number(self.first)
 
     def stored_by(self, replica):
@@ -101,3 +107,42 @@ def test_a_zone_with_a_quorum_of_owners_does_not_wait_for_another(zones):
     (fallback,) = hint_targets(a.first)
 
     assert (outcomes(a.stored_by(fallback)), a.counter("writes.single_zone")) == ([Done], 0)
+
+
+def coordinating_fallback(down="b", zones="xyzxyz"):
+    """Return a coordinator that replaces the owner b. By default, it shares its zone with the other owner, d."""
+    a = Coordinator(down, zones, owners="bd")
+    assert list(a.node.replica.hints.backlogs) == ["b"]
+    return a
+
+
+def test_a_coordinating_fallback_in_the_zone_of_the_other_owner_waits_for_a_fallback_in_another_zone():
+    a = coordinating_fallback(down="bcf")
+
+    assert hint_targets(a.first) == {"e": ("b",)}
+    assert outcomes(a.stored_by("d")) == []
+    assert (outcomes(a.stored_by("e")), a.counter("writes.single_zone")) == ([Done], 0)
+
+
+def test_a_coordinating_fallback_completes_the_write_in_its_zone_if_the_other_fallback_is_late():
+    a = coordinating_fallback(down="bcf")
+
+    assert outcomes(a.stored_by("d") + a.after(TIMEOUT_MS - 1)) == []
+    assert (outcomes(a.after(1)), a.counter("writes.single_zone")) == ([Done], 1)
+
+
+@pytest.mark.parametrize(
+    "fail", [lambda a: a.after(TIMEOUT_MS), lambda a: a.receive("d", ReplicaRefused(a.number, "disk"))]
+)
+def test_two_fallbacks_of_one_owner_count_twice_only_after_the_other_owner_fails(fail):
+    a = coordinating_fallback(down="bcf")
+
+    assert outcomes(a.stored_by("e")) == []
+    assert (outcomes(fail(a)), set(a.node.replica.hints.backlogs)) == ([Done], {"b", "d"})
+
+
+@pytest.mark.parametrize(("down", "zones"), [("b", "xyzzyz"), ("bcf", "xyzxxz"), ("b", "xxzxyz")])
+def test_a_coordinating_fallback_adds_no_fallback_unless_the_write_needs_one_and_another_zone_has_one(down, zones):
+    a = coordinating_fallback(down, zones)
+
+    assert (hint_targets(a.first), outcomes(a.stored_by("d"))) == ({}, [Done])
