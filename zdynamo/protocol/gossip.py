@@ -32,7 +32,7 @@ class Rumor(Struct, array_like=True, tag=1, frozen=True):
     cluster: str
     id: NodeId
     members: tuple[MemberRecord, ...]
-    layout: Layout | None  # None unless the sender has just decided a layout.
+    layout: Layout | None  # None unless the sender has just decided a layout, or announces a removal.
 
 
 Gossip = Heartbeat | Rumor

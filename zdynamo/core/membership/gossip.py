@@ -74,10 +74,13 @@ class Gossiper:
         """Broadcast changed records, and the layout `decided` if this node has just decided it.
 
         Layouts are large, so receivers do not relay them. A node that misses one notices the digest in later
-        heartbeats.
+        heartbeats. A removal is the exception: a recovering node stops waiting for a removed owner, so it must also
+        learn of that owner's successors.
         """
         cluster = self._cluster
-        return [Publish(Rumor(cluster.id, cluster.me.id, tuple(updates), decided))] if updates or decided else []
+        has_removal = any(record.status == "removed" for record in updates)
+        layout = cluster.layout if has_removal else decided
+        return [Publish(Rumor(cluster.id, cluster.me.id, tuple(updates), layout))] if updates or decided else []
 
     def exchange(self, member: NodeId, now_ms: int) -> list[Send]:
         """Send this node's table to a member and request its table, at most once per `EXCHANGE_GAP_MIN_MS`."""

@@ -1,0 +1,88 @@
+"""An old copy whose fellow owners have all left recovers from their successors, and reports no loss.
+
+After a loss, the cluster merges every older copy instead of discarding it, which revives deleted keys.
+"""
+
+import pytest
+from msgspec.structs import replace
+
+from zdynamo.testkit import simulate
+
+KEYS = [f"order:{number}" for number in range(8)]
+SYNC_MS = 3  # The node acts on each view while it saves the next one.
+PEER_DELAY_MS = 100  # Gossip overtakes the tables.
+
+
+def cluster_with_waiting_node():
+    """Return the owners a, b and c, which know a stopped node f that owns nothing."""
+    sim = simulate(nodes=3, partitions=4)
+    sim.simulation.limits = replace(sim.simulation.limits, reap_interval_ms=100)
+    for name in "abc":
+        sim.stop(name)
+        sim.start(name)
+    sim.wait_until_ready()
+    sim.client().put_many(dict.fromkeys(KEYS, "old"), w=3)
+    sim.simulation.without_auto_join.add("f")
+    sim.join("f")
+    sim.run_until(lambda: sim.state("a", "f") == "alive")
+    sim.kill("f")
+    return sim
+
+
+def replace_b_and_c(sim):
+    for name in "de":
+        sim.join(name, via="a")
+    sim.run_until(lambda: {"d", "e"} <= {name for key in KEYS for name in sim.replicas(key)})
+    sim.leave("b")
+    sim.run_until(lambda: "b" not in sim.names)
+    sim.leave("c")
+    sim.run_until(lambda: "c" not in sim.names)
+
+
+def start_copy(sim, name, copy, *, seeds):
+    sim.kill(name)
+    sim.simulation.disks[name] = copy
+    sim.simulation.start(name, *seeds)
+
+
+def wait_until_recovered(sim, name):
+    node = sim.simulation.nodes[name]
+    sim.run_until(lambda: node.view is not None and node.view.layout == sim.simulation.newest_layout)
+    sim.run_until(lambda: not node.node.replica.partitions.recovering)
+
+
+def events_of(sim, name, *, since_ms):
+    return [event.name for at_ms, node, event in sim.simulation.notes if node == name and at_ms >= since_ms]
+
+
+@pytest.mark.parametrize("source", ["table", "rumor"])
+def test_an_old_copy_learns_of_the_new_owners_together_with_the_removal_of_the_old_ones(source):
+    sim = cluster_with_waiting_node()
+    copy_of_a = sim.simulation.disks["a"].copy()
+    sim.stop("a")
+    sim.start("a")
+    replace_b_and_c(sim)
+    copy_of_d = sim.simulation.disks["d"].copy()
+    sim.client(beside="a").delete_many(KEYS)
+    sim.run_until(lambda: not any(map(sim.replicas, KEYS)))
+    sim.simulation.draw_sync_ms = lambda: SYNC_MS
+    started_ms = sim.time_ms
+
+    start_copy(sim, "a", copy_of_a, seeds="bc")
+    if source == "rumor":  # f has missed the removals too, and relays them.
+        sim.split("af", "de")
+        sim.start("f")
+        sim.run_until(lambda: sim.state("a", "f") == sim.state("f", "a") == "alive")
+        sim.simulation.frame_filters.append(lambda sender, _: PEER_DELAY_MS if sender == "f" else 0)
+        sim.reconnect("f", "d")
+        sim.run_until(lambda: "b" not in sim.members("a"))
+        sim.heal()
+    wait_until_recovered(sim, "a")
+    sim.run(1_000)  # The owners would share a loss.
+    start_copy(sim, "d", copy_of_d, seeds="ae")
+    wait_until_recovered(sim, "d")
+
+    assert [key for key, found in sim.client(via="a").get_many(KEYS, r=3).items() if found.exists] == []
+    events = events_of(sim, "a", since_ms=started_ms)
+    assert {"member.old_copy", "member.removed"} <= set(events)
+    assert "partitions.settled_unproven" not in events
