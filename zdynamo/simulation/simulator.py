@@ -38,6 +38,8 @@ FrameFilter = Callable[[str, list[PeerMessage]], int]  # Returns the extra delay
 class Simulation:
     """A cluster in virtual time."""
 
+    tick_ms = 10  # Polling interval of `run_until`.
+
     # Optional observers.
     on_traffic: Callable[[str, str, bytes], None] | None = None  # Receives the sender, channel and frame.
     on_answer: Callable[[ClientAnswer], None] | None = None  # Receives each response as it leaves its node.
@@ -60,7 +62,6 @@ class Simulation:
         self.bootstrap_placement: PlacementMode = "neighbours"
         self.withheld: frozenset[type] = frozenset()  # Types of peer and gossip messages that nodes never send.
         self.frame_filters: list[FrameFilter] = []
-        self.tick_ms = 10  # Polling interval of `run_until`.
         self.clock_skew_ms: dict[str, int] = {}
         self.shared_clock_offset_ms = 0  # Added to the clock of every node.
         self._replaces: dict[str, str] = {}  # The `cluster.replace` setting of each node.
