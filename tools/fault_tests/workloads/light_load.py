@@ -13,11 +13,12 @@ from fault_tests.experiment.plan import LinearizableMix, LinearizablePlan, LoadP
 from fault_tests.workloads.clients import LoadClient
 from fault_tests.workloads.linearizable_workers import LinearizableWorker
 from fault_tests.workloads.redis_workers import RedisWorker
-from fault_tests.workloads.workers import PATIENCE_SECONDS, running, working
+from fault_tests.workloads.workers import running, working
 
 LOAD = LoadPlan(workers=4, rate=8, strict=0.25, lww=0.25, keys=20, sets=4, archive=200)
 LINEARIZABLE_LOAD = LinearizablePlan(workers=2, rate=6, mix=LinearizableMix(put=20, compare_and_delete=20))
 WRITES_PER_SCENARIO = 20  # Ordinary writes that the healthy cluster acknowledges before each scenario.
+PATIENCE_SECONDS = 200  # For those writes, and for the replicas to converge.
 
 
 class LightLoad:
