@@ -38,5 +38,5 @@ def test_a_version_is_either_unreleased_or_dated_and_has_the_code_that_was_check
         return
 
     assert re.fullmatch(rf"{re.escape(release)} \(\d{{4}}-\d\d-\d\d\)", heading), "date the changelog's heading"
-    changes = git("diff", "--numstat", find_last_development_commit(), "--", "zdynamo")
+    changes = git("diff", "--numstat", find_last_development_commit(), "--", ".", ":(exclude)*.md")
     assert changes.splitlines() == [f"1\t1\t{VERSION_FILE}"], "restore `.dev0`, and check the changed code first"
