@@ -31,7 +31,7 @@ class Rumor(Struct, array_like=True, tag=1, frozen=True):
 
     cluster: str
     id: NodeId
-    members: tuple[MemberRecord, ...]
+    members: tuple[MemberRecord, ...]  # Changed records. With a layout, also those of all members.
     layout: Layout | None  # None unless the sender has just decided a layout, or announces a removal.
 
 

@@ -6,6 +6,9 @@ After a loss, the cluster merges every older copy instead of discarding it, whic
 import pytest
 from msgspec.structs import replace
 
+from zdynamo.protocol.client import ChangeMember
+from zdynamo.protocol.gossip import Rumor
+from zdynamo.protocol.peer import Table
 from zdynamo.testkit import simulate
 
 KEYS = [f"order:{number}" for number in range(8)]
@@ -86,3 +89,49 @@ def test_an_old_copy_learns_of_the_new_owners_together_with_the_removal_of_the_o
     events = events_of(sim, "a", since_ms=started_ms)
     assert {"member.old_copy", "member.removed"} <= set(events)
     assert "partitions.settled_unproven" not in events
+
+
+def test_an_old_copy_learns_of_the_new_members_together_with_the_layout_in_a_rumor():
+    sim = simulate(nodes=3, partitions=16)
+    copy_of_a = sim.simulation.disks["a"].copy()
+    for name in "de":
+        sim.join(name)
+    sim.wait_until_ready()
+    assert any(set(sim.owners(str(key))) == set("ade") for key in range(100))
+    sim.simulation.without_auto_join.add("f")
+    sim.join("f")
+    sim.run_until(lambda: sim.state("b", "f") == "alive")
+    sim.kill("f")
+    for name in "bcde":  # a hears their gossip, but cannot request a table.
+        sim.cut("a", name, one_way=True)
+    started_ms = sim.time_ms
+    start_copy(sim, "a", copy_of_a, seeds="bc")
+    sim.wait_until_down("f", seen_by="b")
+    node = sim.simulation.nodes["a"]
+    assert node.view.layout != sim.simulation.newest_layout
+
+    removal = ChangeMember(bytes(16), "", sim.simulation.disks["f"].kept.node, "remove")
+    sim.simulation.request("b", removal, lambda _: None)
+    sim.run(500)
+
+    assert node.view.layout == sim.simulation.newest_layout
+    sim.heal()
+    wait_until_recovered(sim, "a")
+    assert "partitions.settled_unproven" not in events_of(sim, "a", since_ms=started_ms)
+    assert {partition.loss_at_ms for partition in node.node.replica.partitions.values()} == {0}
+
+
+def test_every_layout_is_sent_with_the_records_of_its_members():
+    sim = simulate(nodes=3, partitions=4)
+    sent = []
+    sim.simulation.on_send = lambda _sender, _target, message: sent.append(message)
+
+    sim.join("d")
+    sim.wait_until_ready()
+    sim.leave("b")
+    sim.run_until(lambda: "b" not in sim.names)
+
+    with_layout = [message for message in sent if isinstance(message, Rumor | Table) and message.layout]
+    assert {type(message) for message in with_layout} == {Rumor, Table}
+    for message in with_layout:
+        assert set(message.layout.member_ids) <= {record.id for record in message.members}

@@ -80,7 +80,8 @@ class Gossiper:
         cluster = self._cluster
         has_removal = any(record.status == "removed" for record in updates)
         layout = cluster.layout if has_removal else decided
-        return [Publish(Rumor(cluster.id, cluster.me.id, tuple(updates), layout))] if updates or decided else []
+        records = cluster.records_with_layout(updates) if layout else tuple(updates)
+        return [Publish(Rumor(cluster.id, cluster.me.id, records, layout))] if records else []
 
     def exchange(self, member: NodeId, now_ms: int) -> list[Send]:
         """Send this node's table to a member and request its table, at most once per `EXCHANGE_GAP_MIN_MS`."""
