@@ -55,9 +55,10 @@ def web_figures():
             yield f"{store}'s median page, {phase}", median(run.phases[phase].p50_ms for run in runs[store])
         yield f"{store}'s slowest page", max(run.total.max_ms for run in runs[store])
     yield "ratio of CPU times", cores["zdynamo"] / cores["Redis"]
-    yield "rounds that missed the target", sum(run.phases["faults"].p999_ms >= target_ms for run in runs["zdynamo"])
-    yield "rounds", len(runs["zdynamo"])
-    yield "target", target_ms
+    if missed := sum(run.phases["faults"].p999_ms >= target_ms for run in runs["zdynamo"]):
+        yield "rounds that missed the target", missed
+        yield "rounds", len(runs["zdynamo"])
+        yield "target", target_ms
 
 
 def test_the_figures_under_performance_equal_the_saved_results_in_their_order():

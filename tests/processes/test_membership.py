@@ -13,7 +13,7 @@ from zdynamo.protocol.cluster import MemberRecord
 
 pytestmark = pytest.mark.slow
 
-FOUND_WITHIN_SECONDS = 5.0  # on a busy machine; the measured figure is in docs/reference/benchmarks.md
+FOUND_WITHIN_SECONDS = 5.0  # Allows for a busy machine.
 DOWN_WITHIN_SECONDS = 3.0
 
 
