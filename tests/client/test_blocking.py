@@ -108,6 +108,7 @@ def test_each_failure_has_its_own_exception_type(cluster, answer, error, text):
             client.put("k", b"v")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("response", [None, b"\xc1 garbage"])
 @growing_deadline
 def test_a_write_without_a_valid_response_times_out(response, deadline_ms=300):
@@ -151,6 +152,7 @@ def test_the_deadline_is_honoured_without_a_response(cluster):
         assert 0.199 <= time.monotonic() - began < 50  # The client counts whole milliseconds.
 
 
+@pytest.mark.slow
 def test_addresses_without_a_listener_are_unreachable():
     with Client("127.0.0.1:1", "127.0.0.1:2") as client:
         with pytest.raises(errors.Unreachable, match=r"127\.0\.0\.1:1, 127\.0\.0\.1:2"):
@@ -187,6 +189,7 @@ def test_a_call_fails_over_immediately_when_its_node_dies(cluster):
         assert (first.request, first.attempt, again.attempt) == (again.request, 1, 2)
 
 
+@pytest.mark.slow
 def test_a_paused_node_delays_calls_only_until_failover(cluster):
     with (
         ScriptedNode(cluster) as other,

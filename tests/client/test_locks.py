@@ -133,6 +133,7 @@ def test_only_a_lock_that_is_collected_while_it_is_renewed_causes_a_warning(zdyn
     assert db.get("dropped", bucket=EXACT)
 
 
+@pytest.mark.slow
 def test_threads_hold_a_lock_in_turn_with_increasing_tokens(zdynamo_cluster) -> None:
     db, tokens = zdynamo_cluster.client(), []
 
@@ -195,6 +196,7 @@ def test_the_asyncio_client_locks_renews_and_leaves_no_task(zdynamo_cluster) -> 
     asyncio.run(main())
 
 
+@pytest.mark.slow
 def test_the_asyncio_client_has_the_bucket_and_atomic_methods(zdynamo_cluster) -> None:
     db = zdynamo_cluster.async_client(deadline_ms=SETUP_MS)
 

@@ -286,6 +286,7 @@ async def test_discovery_needs_a_token(tmp_path):
     assert (list(map(code_of, refused)), answer) == (["NOAUTH", "NOAUTH"], [b"a", b"1"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uses_tls", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_gateway_announces_that_the_preferred_one_has_closed_its_port(node, uses_tls):
     serving, trusting = tls_contexts() if uses_tls else (None, None)

@@ -70,6 +70,7 @@ class ClosedLoop:
         return cost
 
 
+@pytest.mark.slow
 def test_concurrent_puts_share_their_peer_frames() -> None:
     loop = ClosedLoop()
 

@@ -171,6 +171,7 @@ def test_a_cluster_without_tracing_serves_tracing_clients(recorder: Recorder) ->
         assert recorder.trees() == [("zdynamo.client.put", []), ("zdynamo.client.get", [])]
 
 
+@pytest.mark.slow
 def test_the_span_of_a_failed_call_records_the_error(recorder: Recorder) -> None:
     with Client("127.0.0.1:9", tracing=recorder.provider) as client, pytest.raises(Unreachable):
         client.get("key")

@@ -132,6 +132,7 @@ def test_a_manual_compaction_reclaims_garbage_that_was_never_counted(folder):
     assert (status.ranges_done, status.ranges_total, status.manual_error, values_on_disk(folder)) == (1, 1, "", 0)
 
 
+@pytest.mark.slow
 def test_a_compaction_that_meets_a_damaged_table_does_not_report_success(folder):
     with next(folder.glob("*.sst")).open("r+b") as table:
         table.seek(MIB)

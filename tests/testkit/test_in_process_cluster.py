@@ -78,6 +78,7 @@ def test_existing_clients_use_a_restarted_node(zdynamo_cluster: InProcessCluster
     assert only_a.node_status(zdynamo_cluster.address("b")).name == "b"
 
 
+@pytest.mark.slow
 def test_an_unsent_write_is_not_applied_when_the_node_returns(
     zdynamo_cluster_factory: Factory,
 ) -> None:

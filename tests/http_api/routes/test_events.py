@@ -43,6 +43,7 @@ def is_quiet() -> bool:
     return asyncio.all_tasks() == {asyncio.current_task()}
 
 
+@pytest.mark.slow
 def test_the_stream_sends_the_layout_once_and_node_status_every_second(http: Http) -> None:
     http.ask("POST", "/kvstore", {"Key": "told", "Value": 1})
     topology = http.run(http.client.topology())

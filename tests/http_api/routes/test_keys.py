@@ -313,6 +313,7 @@ def test_with_too_few_nodes_a_get_is_503_with_needed_and_got_and_a_put_too() -> 
         assert (answer.error["needed"], answer.error["got"]) == (2, 1)
 
 
+@pytest.mark.slow
 def test_without_any_node_the_response_is_503_or_504() -> None:
     with InProcessCluster() as cluster:
         cluster.wait_until_ready()

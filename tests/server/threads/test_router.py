@@ -135,6 +135,7 @@ class FullDisk:
         return {record.name for record in self.saved[-1].records} == set(members)
 
 
+@pytest.mark.slow
 def test_a_member_discovered_on_a_full_disk_is_saved_when_space_returns() -> None:
     disk = FullDisk()
     with leak_checked_context() as context, routing(context, disk.save) as node:
@@ -270,6 +271,7 @@ def test_a_subscription_survives_when_another_member_moves_from_the_same_address
         assert "d" in names(node.next_view())
 
 
+@pytest.mark.slow
 def test_a_subscription_follows_a_dns_change_while_another_lookup_stalls() -> None:
     with (
         leak_checked_context() as context,
@@ -295,6 +297,7 @@ def gossip_until_known(node: RouterHarness, name: str) -> None:
     eventually(lambda: node.peer.send(rumor) or (node.views.poll(10) and name in names(node.next_view())))
 
 
+@pytest.mark.slow
 def test_all_addresses_of_a_seed_are_contacted_as_soon_as_its_name_resolves() -> None:
     with leak_checked_context() as context, FakeDns({}) as server, routing(context, look_up=server) as node:
         seeds = [external_socket(context, zmq.ROUTER) for _ in range(2)]

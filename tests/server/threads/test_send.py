@@ -300,6 +300,7 @@ def test_sending_to_a_stopped_inproc_peer_reports_it_lost() -> None:
         assert eventually(told)[0] == [b"lost", b"b"]
 
 
+@pytest.mark.slow
 def test_the_thread_survives_descriptor_exhaustion_and_connects_later() -> None:
     with leak_checked_context() as context:
         context.set(zmq.MAX_SOCKETS, 20)
