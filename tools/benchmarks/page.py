@@ -1,6 +1,7 @@
 """Renders saved results into the benchmarks page. The text outside its markers is edited in the page itself."""
 
 from collections.abc import Callable, Iterator, Mapping
+from itertools import groupby
 from pathlib import Path
 from textwrap import fill
 from types import ModuleType
@@ -80,7 +81,8 @@ def write_page(runs: Mapping[str, SavedRun], folder: Path) -> Path:
     """
     text = PUBLISHED.read_text()
     for part, sections in PARTS.items():
-        if blocks := [_wrap(block) for name in sections if name in runs for block in _render(name, runs[name])]:
+        measured = {name: runs[name] for name in sections if name in runs}
+        if blocks := [_wrap(block) for block in _render(measured)]:
             begin = BEGIN.format(part=part)
             before, rest = text.split(begin)
             text = "\n\n".join([before + begin, *blocks, rest[rest.index(END) :]])
@@ -98,10 +100,17 @@ def decode_result(name: str, run: SavedRun) -> Any:
         raise WrongUsage(f"cannot read the saved result of {name} ({error}): measure it with --only {name}") from None
 
 
-def _render(name: str, run: SavedRun) -> Iterator[str]:
+def _render(runs: Mapping[str, SavedRun]) -> Iterator[str]:
+    for environment, names in groupby(runs, key=lambda name: runs[name].environment):
+        yield f"*Environment of the following sections: {environment}.*"
+        for name in names:
+            yield from _render_section(name, runs[name])
+
+
+def _render_section(name: str, run: SavedRun) -> Iterator[str]:
     yield from SECTIONS[name].render(decode_result(name, run))
     fsync = "" if run.fsync_ms is None else f", fsync in {format_figure(run.fsync_ms)} ms"
-    yield f"*{run.environment}{fsync}* (`--only {name}`)."
+    yield f"*`--only {name}`{fsync}.*"
 
 
 def _wrap(block: str) -> str:

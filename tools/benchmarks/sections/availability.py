@@ -14,7 +14,7 @@ failover, not saturation. The systems alternate in {rounds}. The p99.9, in milli
 round's slowest request:"""
 METHOD = """Each measurement uses a new cluster with one network namespace per node, and writes are fsynced on two
 nodes. A slow node's round trips take {slow_ms} ms longer. An isolated node reaches the client, but not its peers.
-Latencies count from the intended send time, and a failed request counts as taking at least {deadline:g} s."""
+A failed request counts as taking at least {deadline:g} s."""
 ETCD = """**The election timeout decides etcd's pause.** etcd {version} runs with its default of 1,000 ms, and with
 100 ms, each with ten heartbeats per timeout. Its [tuning guide](https://etcd.io/docs/v3.5/tuning/) allows ten round
 trips, so a fast network permits even less, but a slow disk can then cause needless elections. Only the leader's failure

@@ -20,8 +20,7 @@ RACES = """Half of the logouts race a save. **Django, not Redis, undoes the race
 session engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
 DEFAULT_TIMEOUT = """With Sentinel's default of 30 s, one longer kill at {rate} pages per second delayed pages by up to
 {seconds} s, and {failed} failed. Users give up after 30 s."""
-OUR_SETTINGS = """Latencies count from the scheduled time, and need spare CPU time. zdynamo has its default timeouts and
-linearizable buckets, which fsync on two nodes."""
+OUR_SETTINGS = "zdynamo has its default timeouts and linearizable buckets, which fsync on two nodes."
 REDIS_CLIENTS = """Both Redis clients add custom code to redis-py {redis-py}, time out after 200 ms, and retry errors,
 including `NOREPLICAS`. The first waits for no replica, and trusts one sentinel. The second sends `WAIT 1` after each
 write, and follows all sentinels. Neither guarantees linearizable reads. Clients still reach an isolated server, which
