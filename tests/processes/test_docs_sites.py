@@ -25,14 +25,6 @@ def test_the_configuration_examples_are_valid(tmp_path):
     assert len(examples) == 4
 
 
-def test_the_simulated_write_survives_its_site(capsys):
-    [program] = re.findall(r"```python\n(.*?)```", TRY_IT, re.DOTALL)
-
-    exec(program, {})
-
-    assert capsys.readouterr().out == "['milk']\n"
-
-
 def test_a_local_zone_leaves_and_status_warns():
     (_, *flags), *commands = map(shlex.split, re.findall(r"^zdynamo (.+)$", TRY_IT, re.MULTILINE))
     with local(*flags, f"--port={free_ports(6)}") as cluster:

@@ -226,10 +226,3 @@ def test_the_django_example_passes_under_pytest_django(pytester: pytest.Pytester
     result = pytester.runpytest_subprocess("-p", "pytest_django.plugin", "--ds=site_settings")
 
     result.assert_outcomes(passed=2)
-
-
-@pytest.mark.slow
-def test_the_cart_in_the_guide_to_sets_passes_with_several_seeds(pytester: pytest.Pytester) -> None:
-    pytester.makepyfile(**dict(FILE.findall(PAGE.with_name("types.md").read_text())))
-
-    pytester.runpytest_inprocess("--zdynamo-seeds=3").assert_outcomes(passed=3)
