@@ -287,7 +287,7 @@ async def test_discovery_needs_a_token(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("uses_tls", [False, pytest.param(True, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("uses_tls", [False, True])
 def test_a_gateway_announces_that_the_preferred_one_has_closed_its_port(node, uses_tls):
     serving, trusting = tls_contexts() if uses_tls else (None, None)
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]

@@ -93,6 +93,7 @@ def test_good_rounds_do_not_hide_a_bad_one():
     text = "\n".join(render(service_level.Result(9, rows)))
 
     assert "| Join, unfinished | Missed |" in text
+    assert "Unfinished work was still running" in text
     assert "| 30 (30 to 900) | 0 |" in text
 
 

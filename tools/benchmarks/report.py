@@ -1,6 +1,6 @@
 """Measure the results on the benchmarks page, and rewrite docs/reference/benchmarks.md (`make bench`).
 
-The page has two parts. On an otherwise idle machine, `results` takes about an hour, and `sizing` about 20 minutes. They
+The page has two parts. On an otherwise idle machine, `results` takes about an hour, and `sizing` about 15 minutes. They
 need root, etcd 3.5 or later, Redis, PostgreSQL and Node.js. Each section is saved in generated/benchmarks.json as soon
 as it is measured, and the page is finally rendered from that file, so the sections can be measured in separate runs. A
 section that cannot be measured keeps its saved result, and the run continues with the next.

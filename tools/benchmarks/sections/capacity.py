@@ -13,7 +13,8 @@ idle use, in {rounds}. The RocksDB nodes share one core, and only linearizable p
 keeps {in_flight} requests in flight per node, for {keys:,} keys. It uses one client per request (*many*), or one
 *pipelining* client per three nodes."""
 CAPACITY = """The last column divides the capacity of {largest} nodes by that of {smallest}, if each node had its own
-core. **This capacity is implied by the CPU time of the busiest node, not measured on separate machines.**"""
+core. **This capacity is implied by the CPU time of the busiest node, not measured on separate machines.** Sharing a
+core adds costs, so the result can differ by a factor of two between hosts."""
 
 
 def render(result: Result) -> Iterator[str]:

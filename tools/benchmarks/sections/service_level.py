@@ -15,7 +15,8 @@ eventually consistent, and puts do not wait for fsync. Latencies are in millisec
 METHOD = """Each situation is measured {times}, on a new copy of the data. A failed request also misses the service
 level. In a compaction, all nodes rewrite their whole stores at the same time. A wave lasts from the expiry time until
 every node has removed its keys. A join lasts from the start of a fourth node until the former owners have removed the
-partitions that moved. Unfinished work was still running when the measurement ended."""
+partitions that moved."""
+UNFINISHED = "Unfinished work was still running when the measurement ended."
 MACHINE = """The cores are those of the client plus those of the nodes. Other processes used at most {other:.2f} cores,
 and the hypervisor withheld at most {stolen:.2f}."""
 HEADER = ["Situation", "Service level", "Seconds", "p50", "p99", "p99.9", "Failed", "Cores"]
@@ -39,6 +40,8 @@ def render(result: Result) -> Iterator[str]:
         yield format_table(HEADER, (_format_row(rounds) for rounds in situations if rounds), labels=2)
         count = sum(row.work == rows[0].work for row in rows)
         yield METHOD.format(times="once" if count == 1 else f"{count} times")
+        if any(row.state == "running" for row in rows):
+            yield UNFINISHED
         yield MACHINE.format(other=max(row.other_cores for row in rows), stolen=max(row.stolen_cores for row in rows))
     for work in result.aborted:
         yield f'The situation "{work}" ended with an error, and is missing.'
