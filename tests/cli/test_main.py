@@ -10,6 +10,7 @@ from typing import Any, get_args
 import pytest
 import typer
 from support.cli import ENVIRONMENT, as_text, zdynamo
+from support.garbage import without_cycle_collection
 
 from zdynamo.cli.commands import start
 from zdynamo.cli.main import app
@@ -170,6 +171,7 @@ def test_explain_explains_its_columns(column: str) -> None:
     ],
     ids=lambda arguments: " ".join(arguments)[:40],
 )
+@without_cycle_collection()
 def test_a_usage_error_is_one_line_with_exit_code_2(arguments: list[str]) -> None:
     assert_one_line(run(*arguments), 2)
 

@@ -14,6 +14,7 @@ from uuid import UUID
 
 import pytest
 from msgspec import Struct
+from support.garbage import without_cycle_collection
 
 from zdynamo import DELETE, Client
 from zdynamo.client.typed.value_type import ValueType
@@ -150,6 +151,7 @@ def test_an_int_fits_a_float_and_a_tuple_fits_a_sequence(db):
         (replace(ORDER, notes={"loop": LOOP}), "`$.notes['loop']"),
     ],
 )
+@without_cycle_collection()
 def test_a_value_that_does_not_fit_is_refused_by_every_write(db, value, named):
     orders = db.bucket("exact", type=Order)
 

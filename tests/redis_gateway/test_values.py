@@ -8,6 +8,7 @@ import pytest
 from support.asgi import http_app
 from support.cli import zdynamo
 from support.deadlines import SETUP_MS
+from support.garbage import without_cycle_collection
 from support.ipc_cluster import ipc_cluster
 
 from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value, encode_value
@@ -54,6 +55,7 @@ def run(command, stored=None):
     ],
     ids=lambda value: repr(value)[:40],
 )
+@without_cycle_collection()
 def test_other_values_are_strings_and_a_new_expiry_keeps_their_stored_form(stored, text):
     assert run("GET k", stored) == (stored, text)
     assert run("EXPIRE k 10", stored) == (stored, 1)

@@ -8,6 +8,7 @@ import pytest
 from msgspec import Raw
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
+from support.garbage import without_cycle_collection
 
 from zdynamo.core.buckets.types import BY_CONFLICT
 from zdynamo.core.records import convergent
@@ -354,6 +355,7 @@ def test_an_invalid_sibling_does_not_count(value: bytes) -> None:
     ],
     ids=range(10),
 )
+@without_cycle_collection()
 def test_invalid_changes_are_rejected(kind: str, encoded: bytes, reason: str) -> None:
     with pytest.raises(Malformed, match=reason):
         convergent.decode_changes(kind, encoded)

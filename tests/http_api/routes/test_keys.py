@@ -4,6 +4,7 @@ from email import message_from_bytes
 
 import pytest
 from support.asgi import VALUE_BYTES_MAX, Http, HttpResponse, http_app
+from support.garbage import without_cycle_collection
 
 from zdynamo.client.api.validation import make_put
 from zdynamo.client.values import MSGPACK, NESTED_MAX
@@ -138,6 +139,7 @@ def test_an_invalid_stored_content_type_is_not_sent(http: Http, cluster: InProce
 
 
 @pytest.mark.parametrize("levels", [NESTED_MAX, NESTED_MAX + 1, 500, 5_000])
+@without_cycle_collection()
 def test_a_nested_value_is_either_rejected_or_readable_by_every_route(
     http: Http, cluster: InProcessCluster, levels: int
 ) -> None:
@@ -159,6 +161,7 @@ def test_a_nested_value_is_either_rejected_or_readable_by_every_route(
             assert client.get(key)
 
 
+@without_cycle_collection()
 def test_a_stored_value_too_deep_for_json_has_a_distinct_error(http: Http) -> None:
     http.run(http.client.ask(make_put("deep", (MSGPACK, b"\x91" * 1000 + b"\x90"), "default")))
 

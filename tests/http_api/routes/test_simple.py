@@ -4,6 +4,7 @@ import re
 
 import pytest
 from support.asgi import SERVED_BY, Http, http_app
+from support.garbage import without_cycle_collection
 
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -110,6 +111,7 @@ def test_ping_is_answered_with_pong(http: Http) -> None:
         pytest.param(b'{"Key":"bad","Value":' + b"[" * 5000 + b"]" * 5000 + b"}", "recursion|nested", id="deep"),
     ],
 )
+@without_cycle_collection()
 def test_an_invalid_key_value_pair_is_400_and_not_stored(http: Http, body: bytes, why: str) -> None:
     refused = http.ask("POST", "/kvstore", body)
 
