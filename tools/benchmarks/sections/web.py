@@ -16,8 +16,9 @@ recoveries. A warm-up of {result.warm_up_seconds:g} s comes first, and adds only
 deleted sessions after a minute. All workers start before the load, and no gateway runs. Busy cores include the web
 server and the users."""
 SLOW_ROUNDS = "In {slow} of {rounds} rounds, zdynamo's p99.9 exceeded the {limit:g} ms that the fault tests allow."
-RACES = """Half of the logouts race a save. **Django, not Redis, undoes the raced logouts:** its `cache`
-session engine checks and writes in separate commands. An engine that used `SET XX` would avoid this."""
+RACES = """Half of the logouts race a save. The table omits the logouts that such a save undoes, because they depend on
+Django's session engine and not on the store."""
+RACES_COLUMN = "Undone raced logouts"
 DEFAULT_TIMEOUT = """With Sentinel's default of 30 s, one longer kill at {rate} pages per second delayed pages by up to
 {seconds} s, and {failed} failed. Users give up after 30 s."""
 OUR_SETTINGS = "zdynamo has its default timeouts and linearizable buckets, which fsync on two nodes."
@@ -36,8 +37,7 @@ def render(result: Comparison) -> Iterator[str]:
     rounds = "one round" if result.rounds == 1 else f"{result.rounds} rounds"
     yield "### Web applications"
     yield WORKLOAD.format(rate=result.rate, seconds=result.seconds, rounds=rounds, **result.versions)
-    header, *rows = result.tabulate_counts()
-    yield format_table(header, rows)
+    yield _format_counts(result)
     yield RACES
     yield PHASES.format(result=result)
     header, *rows = result.tabulate_phases()
@@ -55,6 +55,12 @@ def render(result: Comparison) -> Iterator[str]:
     yield REDIS_CLIENTS.format_map(result.versions)
     yield REDIS_SETTINGS.format(failover_ms=FAILOVER_TIMEOUT_MS, **result.versions)
     yield REDIS_RESTART
+
+
+def _format_counts(result: Comparison) -> str:
+    columns = [column for column in zip(*result.tabulate_counts(), strict=True) if column[0] != RACES_COLUMN]
+    header, *rows = map(list, zip(*columns, strict=True))
+    return format_table(header, rows)
 
 
 def _describe_shortfalls(result: Comparison) -> Iterator[str]:

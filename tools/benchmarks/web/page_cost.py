@@ -28,9 +28,10 @@ from benchmarks.systems.system import SystemFailed, version_of
 from benchmarks.web.stores import POSTGRES, REDIS, ZDYNAMO
 from zdynamo.console import note
 
+REFRESH = "Django with `SESSION_SAVE_EVERY_REQUEST`"
 PAGES = {  # The framework and the action of each row.
     "Django, read-only": ("django", "read"),
-    "Django with `SESSION_SAVE_EVERY_REQUEST`": ("django", "refresh"),
+    REFRESH: ("django", "refresh"),
     "Django, changed session": ("django", "change"),
     "Django, login": ("django", "login"),
     "Django, cached page of 20 KB": ("django", "cached"),
