@@ -172,7 +172,7 @@ def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls(
 
     text = "\n".join(render(result))
 
-    assert "| zdynamo | 3 | 3 | 0 | 0 | 0 | 0 |\n" in text
+    assert "| zdynamo | 3 | 3 | 0 | 0 | 0 |\n" in text
     assert "| zdynamo | 3 (3 to 3) | 2 (1 to 900) | 0.5 (0.5 to 0.5) | 1.5 (1.5 to 1.5) |\n" in text
     assert "| zdynamo | 2 (1 to 900) |\n" in text
     assert "31 s, and 0 failed." in text
