@@ -47,6 +47,7 @@ with deterministic_PRNG():
 def pytest_configure(config: pytest.Config) -> None:
     """Deselect slow tests unless the command line names a path or a marker."""
     signal.signal(signal.SIGHUP, signal.SIG_DFL)  # Under nohup, subprocesses would inherit an ignored SIGHUP.
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # A script's background jobs ignore SIGINT.
     if config.args_source is not pytest.Config.ArgsSource.ARGS and not config.option.markexpr:
         config.option.markexpr = QUICK
     if config.option.markexpr == QUICK:
