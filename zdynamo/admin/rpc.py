@@ -1,7 +1,6 @@
 """Blocking requests to one specific node, without the client's routing and failover."""
 
 import os
-import select
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
@@ -136,8 +135,11 @@ def resolve_endpoint(address: str, deadline_ms: int) -> str:
     """Resolve an address to a numeric endpoint, or raise Unreachable."""
     deadline_s = time.monotonic() + deadline_ms / 1000
     names = NameResolver()
+    poller = zmq.Poller()  # `select` fails in a process with more than 1,024 open files.
+    poller.register(names.fd, zmq.POLLIN)
     while not (endpoints := names.endpoints(address)):
-        if not select.select([names.fd], [], [], max(0.0, deadline_s - time.monotonic()))[0]:
+        remaining_ms = (deadline_s - time.monotonic()) * 1000
+        if not poller.poll(max(0, int(remaining_ms) + 1)):
             raise Unreachable(f"the host of {address} was not resolved within {deadline_ms} ms: check the DNS server")
         for found in names.poll():
             if found.problem:
