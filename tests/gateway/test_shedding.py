@@ -2,10 +2,10 @@
 
 import asyncio
 import math
-import select
 import socket
 from collections import deque
 from contextlib import ExitStack, closing
+from multiprocessing.connection import wait
 
 import pytest
 from support.redis_peers import in_event_loop, until
@@ -207,7 +207,7 @@ async def test_only_an_overloaded_gateway_drops_its_accept_queue_if_callers_have
         bound = socket.create_server(("127.0.0.1", 0))
         gateway.shedder.listener = stack.enter_context(closing(PlainListener(asyncio.Protocol, bound, backlog=8)))
         stack.enter_context(socket.create_connection(bound.getsockname()))
-        select.select([bound], [], [])
+        wait([bound])
         gateway.shedder.listener.is_behind = True
         gateway.shedder.on_refusal(gateway.now_ms)
         gateway.wait(0 if is_overloaded else SHEDDING_MS)
@@ -216,7 +216,7 @@ async def test_only_an_overloaded_gateway_drops_its_accept_queue_if_callers_have
             gateway.abandon(100, after_ms=0)
             gateway.wait(1_000)
 
-        waiting, _, _ = select.select([bound], [], [], 0)
+        waiting = wait([bound], timeout=0)
         assert waiting == ([] if is_overloaded else [bound])
 
 

@@ -1,11 +1,11 @@
 """The start, restart and stop of a sidecar, in virtual time and without a process."""
 
 import errno
-import select
 import signal
 import socket
 import subprocess
 from contextlib import closing
+from multiprocessing import connection
 from types import SimpleNamespace
 
 import pytest
@@ -123,7 +123,7 @@ def test_a_sidecar_that_exits_between_two_waits_is_restarted(monkeypatch, polls)
     timeouts_s = []
 
     def wait(within_s):
-        readable, _, _ = select.select([wake], [], [], 0)
+        readable = connection.wait([wake], timeout=0)
         if process.returncode and not readable:
             timeouts_s.append(within_s)
             sender.send(bytes([signal.SIGTERM]))

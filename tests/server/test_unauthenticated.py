@@ -1,11 +1,11 @@
 """A node with a cluster key closes unauthenticated connections without revealing data."""
 
-import select
 import socket
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
+from multiprocessing.connection import wait
 from pathlib import Path
 
 import pytest
@@ -81,7 +81,7 @@ def test_an_idle_connection_is_closed_while_other_clients_are_served(node: str) 
             for _ in range(30)
         ]
         began = time.monotonic()
-        while any(select.select([each], [], [], 0)[0] == [] or not _ended(each) for each in silent):
+        while any(not wait([each], timeout=0) or not _ended(each) for each in silent):
             assert client.get("a").value == 1
             assert time.monotonic() - began < SILENT_S
 
@@ -125,7 +125,7 @@ class RecordingProxy(threading.Thread):
         client, _ = self._listener.accept()
         with client, socket.create_connection(self._node) as node:
             while True:
-                for ready in select.select([client, node], [], [])[0]:
+                for ready in wait([client, node]):
                     chunk = ready.recv(65536)
                     if not chunk:
                         return

@@ -1,10 +1,10 @@
 """A proxy for a Redis gateway that records requests, and fails chosen ones."""
 
-import select
 import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from multiprocessing.connection import wait
 from socketserver import ThreadingTCPServer
 
 DISCONNECT = b""  # As a fault, this closes the connection instead of replying.
@@ -26,7 +26,7 @@ class Proxy(ThreadingTCPServer):
     def _relay(self, client: socket.socket, *_: object) -> None:
         with socket.create_connection(("127.0.0.1", self._gateway_port)) as gateway, suppress(ConnectionError):
             while not self.is_stopped:
-                for source in select.select([client, gateway], [], [], POLL_S)[0]:
+                for source in wait([client, gateway], POLL_S):
                     data = source.recv(READ_BYTES)
                     fault = self._on_request(data) if source is client else None
                     if not data or fault == DISCONNECT:

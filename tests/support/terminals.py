@@ -3,7 +3,6 @@
 import fcntl
 import os
 import pty
-import select
 import struct
 import subprocess
 import sys
@@ -11,6 +10,7 @@ import termios
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from multiprocessing.connection import wait
 
 from support.cli import ENVIRONMENT
 from support.local import WITHIN_SECONDS
@@ -31,7 +31,7 @@ class Terminal:
         shown, end = b"", time.monotonic() + WITHIN_SECONDS
         while expected not in shown:
             assert time.monotonic() < end, shown
-            if select.select([self._terminal], [], [], 0.1)[0]:
+            if wait([self._terminal], timeout=0.1):
                 shown += os.read(self._terminal, 65536)
         return shown
 
@@ -58,7 +58,7 @@ def terminal_output(command: list[str]) -> str:
     ours, theirs = pty.openpty()
     with subprocess.Popen(command, env=ENVIRONMENT, stdin=theirs, stdout=theirs, stderr=theirs) as process:
         process.wait(WITHIN_SECONDS)
-    shown = os.read(ours, 65536) if select.select([ours], [], [], 0)[0] else b""
+    shown = os.read(ours, 65536) if wait([ours], timeout=0) else b""
     os.close(theirs)
     os.close(ours)
     return shown.decode()

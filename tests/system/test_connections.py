@@ -82,4 +82,6 @@ def test_a_gateway_can_write_again_soon_after_a_slow_client_reads():
 
         client.recv(min(sent, 256 * 2**10), socket.MSG_WAITALL)
 
-        assert eventually(lambda: select.select([], [accepted], [], 0)[1])
+        poller = select.poll()
+        poller.register(accepted, select.POLLOUT)
+        assert eventually(lambda: poller.poll(0))

@@ -1,12 +1,12 @@
 """Host name resolution never blocks, and prefers addresses at which a node responds."""
 
-import select
 import socket
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from multiprocessing.connection import wait
 
 import pytest
 import zmq
@@ -29,7 +29,7 @@ class Clock:
 
 
 def news(resolver: NameResolver) -> list[Resolution]:
-    assert select.select([resolver.fd], [], [], WITHIN_S)[0], "no look-up has ended"
+    assert wait([resolver.fd], WITHIN_S), "no look-up has ended"
     return resolver.poll()
 
 

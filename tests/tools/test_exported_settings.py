@@ -1,10 +1,10 @@
 """Programs that start their own clusters never contact the cluster that the user's settings name."""
 
 import os
-import select
 import socket
 import subprocess
 import sys
+from multiprocessing.connection import wait
 
 import pytest
 from harness.releases import ROOT
@@ -34,7 +34,7 @@ def test_exported_settings_are_ignored(command):
 
         done = run(command, settings | {"ZDYNAMO_TOKEN": "not-a-token", "ZDYNAMO_SECURITY_KEYS": "absent.key"})
 
-        contacted, _, _ = select.select([users_node], [], [], 0)
+        contacted = wait([users_node], timeout=0)
     assert done.returncode == 0, done.stdout + done.stderr
     assert not contacted
 

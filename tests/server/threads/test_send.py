@@ -3,7 +3,7 @@
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from select import select
+from multiprocessing.connection import wait
 from typing import Any
 
 import pytest
@@ -195,7 +195,7 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
             address = f"b.test:{port_of(b)}"
             orders.send(send.pack([send.PEERS, send.encode_peers([PeerAddress("b", 1, address)])]))
             sending.turn()
-            select([resolver.fd], [], [], WITHIN_S)
+            wait([resolver.fd], WITHIN_S)
             with b.get_monitor_socket(zmq.EVENT_HANDSHAKE_SUCCEEDED) as handshakes:
                 sending.turn()
                 assert handshakes.poll(WITHIN_S * 1000)  # The sender's monitor has an event too.
@@ -205,7 +205,7 @@ def test_a_replaced_connection_may_have_a_monitor_event_in_the_same_turn() -> No
                 server.table["b.test"] = ["127.0.0.3"]
                 now_s += RETRY_S
                 resolver.endpoints(address)
-                select([resolver.fd], [], [], WITHIN_S)
+                wait([resolver.fd], WITHIN_S)
                 goes_on = sending.turn()
 
         orders.send(b"")
