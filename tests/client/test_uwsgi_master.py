@@ -15,6 +15,7 @@ from support.local import local
 
 from zdynamo import AsyncClient, Client
 from zdynamo.client.api.steps import Pause
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.errors import Unreachable
 from zdynamo.system import resolver
 
@@ -73,7 +74,7 @@ def test_the_process_that_becomes_the_first_worker_continues_on_its_io_thread(db
 
 @pytest.fixture(scope="module")
 def address():
-    with local("--memory", nodes=1) as cluster:
+    with local("--memory", f"--port={free_ports(1)}", nodes=1) as cluster:
         yield cluster.addresses[0].replace("127.0.0.1", "localhost")
 
 

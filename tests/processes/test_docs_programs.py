@@ -12,6 +12,7 @@ from support.local import local
 from support.processes import Trio
 
 from zdynamo import Client
+from zdynamo.devtools.local_cluster import free_ports
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +71,7 @@ def test_the_shop_runs_with_the_tokens_of_its_guide(tmp_path: Path) -> None:
     [script] = re.findall(r"```sh\n(.*?)```", guide.replace("docs/examples", str(EXAMPLES)), re.DOTALL)
     zdynamo("keygen", str(tmp_path / "cluster.key"))
 
-    with local(ZDYNAMO_SECURITY_KEYS=str(tmp_path / "cluster.key")) as cluster:
+    with local("--memory", f"--port={free_ports(3)}", ZDYNAMO_SECURITY_KEYS=str(tmp_path / "cluster.key")) as cluster:
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         environment = {**ENVIRONMENT, "PATH": path, "ZDYNAMO_NODES": cluster.addresses[0]}
         done = subprocess.run(

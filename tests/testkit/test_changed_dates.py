@@ -13,6 +13,7 @@ from support.local import local
 
 from zdynamo import AsyncClient, Client
 from zdynamo.client.io.futures import CallFuture
+from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.server.clock import system_now
 from zdynamo.testkit.cluster import NotReady
 
@@ -35,7 +36,7 @@ with_each_library = pytest.mark.parametrize("change_date", [freeze_time, time_ma
 
 @pytest.fixture(scope="module")
 def address():
-    with local("--memory", nodes=1) as cluster:
+    with local("--memory", f"--port={free_ports(1)}", nodes=1) as cluster:
         with Client(*cluster.addresses, deadline_ms=SETUP_MS) as db:
             for name, settings in BUCKETS.items():
                 db.create_bucket(name, **settings)
