@@ -18,7 +18,8 @@ def test_every_page_is_compared_with_a_baseline_that_the_manual_omits():
     for page in page_cost.PAGES:
         cpu = costs[page_cost.CPU][page]
         assert cpu[page_cost.RATIO] == [cpu["zdynamo"][0] / cpu["baseline"][0]]
-        assert text.count(f"| {page} |") == 2  # Its latency and its CPU time.
+        rows = 0 if page == page_cost.REFRESH else 2  # A published page has a latency and a CPU time.
+        assert text.count(f"| {page} |") == rows
     assert "### Cost of a page" in text and "| Median latency, ms | zdynamo | Redis " in text
     assert "baseline" not in text
     assert set(psutil.Process().children(recursive=True)) <= children
