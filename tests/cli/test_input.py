@@ -50,7 +50,7 @@ def run(address):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(
-    "text", ["k1\r\n\r\nk2\r\n", "k1\rk2", '{"key":"k1"}\n {"context":"AQ", "key" : "k2" }\n{"cursor":null}']
+    "text", ["k1\r\n\r\nk2\r\n", '{"key":"k1"}\n {"context":"AQ", "key" : "k2" }\n{"cursor":null}']
 )
 def test_a_key_list_is_read_as_it_was_saved(run, db, text, encoding):
     db.put_many({"k1": 1, "k2": 2})
@@ -77,10 +77,25 @@ def test_a_dump_of_a_bucket_does_not_delete_from_the_default_bucket(run, db):
     assert db.get("twin").value == 1
 
 
-def test_concatenated_lists_may_each_have_a_byte_order_mark(run, db):
-    db.put("second", 1)
+@pytest.mark.parametrize("listing", [b"a\rb", b"a\r\r\n", b"a\r", b"b\n\xef\xbb\xbfa\n", b"a\xff\n", b"\xff\xfea\0\n"])
+def test_a_key_list_deletes_no_key_that_it_does_not_name(run, db, listing):
+    db.put("a", 1)
 
-    assert run("delete", "-", stdin="\ufeffabsent\n\ufeffsecond\n".encode()).stdout == "1 key deleted, 1 not found\n"
+    run("delete", "-", stdin=listing)
+
+    assert db.get("a").value == 1
+
+
+def test_a_key_list_may_contain_any_bytes(run, db):
+    db.put(b"a\xff", 1)
+
+    assert run("delete", "-", stdin=b"a\xff\n").stdout == "1 key deleted\n"
+
+
+def test_a_byte_order_mark_inside_a_list_is_refused(run):
+    refused = run("delete", "-", stdin="\ufeffabsent\n\ufeffsecond\n".encode())
+
+    assert "line 2 of standard input: the line starts with a byte order mark" in refused.stderr
 
 
 def test_utf16_without_a_byte_order_mark_is_reported(run):
@@ -146,12 +161,13 @@ def test_load_reports_the_outcome_of_every_line(run, db):
     ("arguments", "make_input", "cause"),
     [
         (["load"], lambda: b'[\n{"key": "refused", "value": 1}\n]', "expected JSON Lines"),
-        (["load"], lambda: b"id;name\n" + b"1;Ann\n" * 50, "JSON Lines, such as {"),
-        (["load"], lambda: b"id,name\n1,Ann\n", "CSV"),
-        (["load"], lambda: gzip.compress(VALID, mtime=0), "gzip -dc"),
-        (["load"], lambda: VALID.decode().encode("utf-16-le"), "UTF-16"),
-        (["load"], lambda: b'{"header":{},"kvs":[]}', "etcd"),
-        (["load"], lambda: b'{"Item":{}}\n' * 2, "DynamoDB"),
+        (["load"], lambda: b"id;name\n" + b"1;Ann\n" * 50, "JSON Lines in UTF-8, such as {"),
+        (["load"], lambda: gzip.compress(VALID, mtime=0), "loading.md"),
+        (["load"], lambda: VALID.decode().strip().encode("utf-16-le"), "UTF-8"),
+        (["load"], lambda: VALID.decode().encode("utf-16")[:-1], "byte order mark of UTF-16"),
+        (["load"], lambda: b'{"key": "refused", "value": "th\xe9"}', "Invalid UTF-8"),
+        (["load"], lambda: b'{"header":{},"kvs":[]}', "loading.md"),
+        (["put", "refused", "-", "--as-json"], lambda: b'"th\xe9"', "save it as UTF-8"),
         (["load"], lambda: b'{"id": 1, "name": 2}\n' * 20 + VALID, "unknown field `id`; loading stopped"),
         (["load", "--line-bytes-max=1KiB"], lambda: bytes(2000), "more than 1024 bytes"),
         (["put", "refused", "-"], lambda: bytes(INPUT_BYTES_MAX + 1), "standard input has more than"),

@@ -153,12 +153,16 @@ def test_a_file_argument_is_refused_instead_of_waiting_for_input(script):
 
 
 @pytest.mark.parametrize(
-    ("bucket", "text"),
-    [("array", "\ufeff\r\n" + json.dumps(PRODUCTS, indent=2)), ("records", "\r\n".join(map(json.dumps, PRODUCTS)))],
+    ("start", "text"),
+    [
+        ("-c '.[] | ", "\ufeff\r\n" + json.dumps(PRODUCTS, indent=2)),
+        ("-cn 'inputs | ", "\r\n".join(map(json.dumps, PRODUCTS))),
+    ],
     ids=["array", "records"],
 )
-def test_the_advised_filter_loads_records_and_invents_no_key(bucket, text, address):
-    [program] = advised_filters(zdynamo("load", stdin=text.encode(), ZDYNAMO_NODES=address))
+def test_the_documented_filter_loads_records_and_invents_no_key(start, text, address):
+    program = re.search(rf"jq ({re.escape(start)}.*?')", PAGE)[1]
+    bucket = f"filtered{len(start)}"
 
     zdynamo("load", "--bucket", bucket, stdin=jq(program, text.encode()), ZDYNAMO_NODES=address)
 
@@ -193,7 +197,7 @@ def test_arrays_without_records_load_by_following_the_linked_section(shape, text
 
     refused = zdynamo("load", stdin=text.encode(), ZDYNAMO_NODES=address)
 
-    assert b"loading.md#json" in refused.stderr and not advised_filters(refused)
+    assert b"loading.md" in refused.stderr
     assert shell(f"{command} input | zdynamo load --bucket arrays", tmp_path, address) == "2 keys written\n"
 
 
@@ -265,7 +269,7 @@ def test_a_redis_snapshot_is_imported_by_following_the_linked_section(address, t
 
     for command in ("load", "import"):
         refused = zdynamo(command, str(tmp_path / "dump.rdb"), ZDYNAMO_NODES=address)
-        assert b"loading.md#redis-snapshots" in refused.stderr
+        assert b"loading.md" in refused.stderr
     with (
         (tmp_path / "log").open("w") as log,
         subprocess.Popen(["sh", "-c", f"exec {start}"], cwd=tmp_path, stdout=log) as server,

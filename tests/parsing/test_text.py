@@ -1,13 +1,15 @@
 """The shared text reader."""
 
+from itertools import repeat
+
 import pytest
 
-from zdynamo.parsing.text import stream_utf8, to_utf8
+from zdynamo.parsing.text import decode_text, stream_utf8, to_utf8
 
 TEXT = "käse\r\n\U0001f600\ufeff"
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
 @pytest.mark.parametrize("text", ["", TEXT])
 def test_text_with_a_byte_order_mark_becomes_plain_utf8_however_it_is_split(encoding, text):
     saved = f"\ufeff{text}".encode(encoding)
@@ -21,6 +23,11 @@ def test_input_without_a_byte_order_mark_is_unchanged(data):
     assert to_utf8(data) == b"".join(stream_utf8([data[:1], data[1:]])) == data
 
 
-def test_truncated_text_is_refused_with_the_name_of_its_encoding():
-    with pytest.raises(ValueError, match="is not UTF-16: save it as UTF-8"):
-        to_utf8(TEXT.encode("utf-16")[:-1])
+@pytest.mark.parametrize("data", [TEXT.encode("utf-16")[:-1], b"\xfe\xff\xd8\x00\x00a", b"\xef\xbb\xbf\xe9a", b"\xe9a"])
+def test_invalid_text_is_refused_and_not_replaced(data):
+    with pytest.raises(UnicodeError, match="save it as UTF-8"):
+        decode_text(data)
+
+
+def test_a_stream_is_converted_before_it_ends():
+    assert next(stream_utf8(repeat("a".encode("utf-16")))) == b"a"

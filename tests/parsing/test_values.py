@@ -88,7 +88,7 @@ def test_a_setting_has_the_same_spellings_in_every_source(tmp_path, setting, tex
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-@pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
+@pytest.mark.parametrize("newline", ["\n", "\r\n"])
 def test_a_configuration_file_is_read_as_editors_save_it(tmp_path, encoding, newline):
     text = '\n[security]\nrevoked = ["shop "]\n\n[buckets."café"]\nexpiry_ms = "30d"\nconflict = "LWW"\n'
     (tmp_path / "node.toml").write_text(text, encoding, newline=newline)

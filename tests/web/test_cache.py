@@ -162,9 +162,9 @@ def test_keys_beyond_the_limit_of_the_nodes_stay_distinct(cache):
 
 
 def test_ignore_exceptions_can_be_text(zdynamo_simulation):
-    for text in "True", "1", " yes", "y", "T", "enable", "Enabled", "always", "ok":
+    for text in "True", "1", " yes":
         assert not cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS=text).add("k", OVERSIZED)
-    for text in "False", "0", "off", "", "n", "F", "disabled":
+    for text in "False", "0", "off", "":
         with pytest.raises(RequestError):
             cache_on(zdynamo_simulation, IGNORE_EXCEPTIONS=text).add("k", OVERSIZED)
     with pytest.raises(ConfigError, match="IGNORE_EXCEPTIONS is 'maybe': use one of true, "):

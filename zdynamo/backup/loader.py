@@ -12,7 +12,6 @@ from msgspec.structs import asdict, replace
 
 from zdynamo.backup.convergent import replacing_updates
 from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, describe_oversized_line, parse_line
-from zdynamo.backup.other_formats import START_BYTES, UNKNOWN_FORMAT, describe_format, starts_json_document
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.linearizable import make_compare_and_set
@@ -32,6 +31,9 @@ BATCH_BYTES = 16 * 2**20
 BATCH_BUCKETS = 32  # Buckets that are created concurrently, and therefore share changes of the layout.
 CREATION_MS = 60_000
 INVALID_LINES_MAX = 20  # Loading stops if the input starts with this many invalid lines.
+EXPECTED_FORMAT = (
+    'expected JSON Lines in UTF-8, such as {"key": "a", "value": 1}: convert other formats as in docs/guide/loading.md'
+)
 SEVERAL_BUCKETS = "loading stopped because the file is from dump --all: omit --bucket, which would merge its buckets"
 NOT_LINEARIZABLE = (
     "loading stopped because the key is from a linearizable bucket, which this cluster lacks: "
@@ -51,7 +53,7 @@ class Line(Struct):
     stored: Stored | None = None  # Set for a valid line with a key.
     settings: BucketLine | None = None  # Set for a valid line with a bucket's settings.
     error: str = ""
-    invalid_text: bytes = b""  # The start of a line that cannot be parsed.
+    is_invalid: bool = False  # The line cannot be parsed.
     is_fatal: bool = False  # Loading stops after this line's batch.
     is_expired: bool = False
     is_weakened: bool = False  # A key of a linearizable bucket is loaded into an eventually consistent one.
@@ -103,11 +105,11 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, value_bytes_max: int
     number = 0
     try:
         for index, (number, text) in enumerate(lines):
-            if index == 0 and starts_json_document(text):
-                yield Line(number, error=describe_format(text))
+            if index == 0 and text.strip() in (b"[", b"{"):  # A nested object must not be loaded as a key.
+                yield Line(number, error=f"the JSON spans several lines; {EXPECTED_FORMAT}")
                 return
             if problem := describe_oversized_line(text, value_bytes_max):
-                yield Line(number, error=describe_format(text[:START_BYTES]) or problem)
+                yield Line(number, error=problem, is_invalid=True)
                 continue
             try:
                 parsed = parse_line(text)
@@ -115,7 +117,7 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, value_bytes_max: int
                 if SETTINGS_LINE.match(text):
                     yield Line(number, error=f"loading stopped because a bucket's settings are invalid: {error}")
                     return
-                yield Line(number, error=str(error), invalid_text=text[:START_BYTES])
+                yield Line(number, error=str(error), is_invalid=True)
                 continue
             if isinstance(parsed, Stored):
                 parsed.bucket = bucket or parsed.bucket
@@ -125,28 +127,28 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, value_bytes_max: int
                 return
             else:
                 yield Line(number, settings=parsed)
+    except UnicodeError as error:
+        yield Line(number + 1, error=f"loading stopped because {error}")
     except ValueError as error:
         yield Line(number + 1, error=f"loading stopped because {error}; check the input, or raise --line-bytes-max")
 
 
 def _stop_at_other_format(lines: Iterator[Line]) -> Iterator[Line]:
-    """Yield the lines, or only one error if the input is in another format."""
+    """Yield the lines, or only one error if the first `INVALID_LINES_MAX` are invalid."""
     invalid: list[Line] = []
     for line in islice(lines, INVALID_LINES_MAX):
-        if not line.invalid_text:
+        if not line.is_invalid:
             yield from chain(invalid, [line], lines)
             return
         invalid.append(line)
     if not invalid:
         return
     first = invalid[0]
-    if description := describe_format(first.invalid_text):
-        yield Line(first.number, error=description)
-    elif len(invalid) == INVALID_LINES_MAX:
+    if len(invalid) == INVALID_LINES_MAX:
         reason = f"loading stopped because the first {INVALID_LINES_MAX} lines are invalid"
-        yield Line(first.number, error=f"{first.error}; {reason}; {UNKNOWN_FORMAT}")
+        yield Line(first.number, error=f"{first.error}; {reason}; {EXPECTED_FORMAT}")
     else:
-        first.error += f"; {UNKNOWN_FORMAT}"
+        first.error += f"; {EXPECTED_FORMAT}"
         yield from invalid
 
 

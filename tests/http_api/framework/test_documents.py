@@ -26,9 +26,13 @@ def test_json_with_a_byte_order_mark_is_accepted_by_every_route(http, encoding):
     assert [http.get(f"/kvstore/{encoding}{key}").json["value"] for key in "abc"] == [["ä"]] * 3
 
 
-@pytest.mark.parametrize(("kind", "encoding"), [(JSON, "utf-16-le"), (JSON, "utf-16-be"), ("text/plain", "utf-16")])
-def test_the_refusal_of_undeclared_utf16_names_it(http, kind, encoding):
-    assert "UTF-16" in http.put(f"{KEYS}/k", "[1]".encode(encoding), content_type=kind).error["message"]
+@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
+def test_json_in_utf16_without_a_byte_order_mark_is_refused(http, encoding):
+    assert http.put(f"{KEYS}/k", "[1]".encode(encoding), content_type=JSON).status == 400
+
+
+def test_the_refusal_of_text_in_undeclared_utf16_names_it(http):
+    assert "UTF-16" in http.put(f"{KEYS}/k", "[1]".encode("utf-16"), content_type="text/plain").error["message"]
 
 
 def test_kvstore_accepts_lower_case_fields_and_a_ttl(http):

@@ -1,6 +1,5 @@
 """The commands `put`, `get`, `delete`, `touch` and `expire`."""
 
-import json
 import os
 import shlex
 import sys
@@ -29,7 +28,7 @@ from zdynamo.console import FAILED, NOT_FOUND, note, show_json, show_value
 from zdynamo.errors import ConditionFailed, Refused, RequestError, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.json_size import HUGE_BYTES, check_stored_size
-from zdynamo.parsing.text import join_chunks, read_chunks
+from zdynamo.parsing.text import join_chunks, read_chunks, to_utf8
 
 INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
 FIND_OWNERS_MS = 100  # After this time, `delete` proceeds without the topology.
@@ -389,9 +388,8 @@ def _refuse_oversized_json(raw: bytes, nodes: NodesOption, timeout_ms: int) -> N
 
     with connect(nodes, timeout_ms) as client:
         limits = client.topology().limits or DEFAULTS
-    as_utf8 = raw.decode(json.detect_encoding(raw), errors="replace").encode()
     try:
-        check_stored_size(as_utf8, limits.value_bytes_max)
+        check_stored_size(to_utf8(raw), limits.value_bytes_max)
     except ValueError as error:
         raise Refused(str(error)) from None
 

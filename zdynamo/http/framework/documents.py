@@ -22,8 +22,6 @@ def prepare_json(body: bytes) -> bytes:
         body = to_utf8(body)
     except ValueError as error:
         raise malformed(str(error)) from None
-    if 0 in body[:2]:
-        raise malformed("the body looks like UTF-16 without a byte order mark: send UTF-8")
     if is_json_too_complex(body):
         raise body_too_complex()
     return body
