@@ -28,8 +28,6 @@ def save(db: Client, bucket: str, path: str) -> int:
         keys = db.keys(bucket=bucket)
         while some := list(islice(keys, AT_ONCE)):
             for key, found in db.get_many(some, bucket=bucket).items():
-                if isinstance(found, ZdynamoError):
-                    raise found
                 if found:  # The key may have been deleted since it was listed.
                     file.write(msgpack.packb([key, found.siblings], datetime=True))
                     saved += 1

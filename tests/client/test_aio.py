@@ -146,7 +146,7 @@ def test_an_error_is_raised_where_the_call_is_awaited(cluster):
                     await call
             with pytest.raises(TypeError):
                 await client.put("k", object())
-            answers = await client.get_many(["k"])
+            answers = await client.get_many(["k"], return_exceptions=True)
             assert isinstance(answers["k"], errors.Refused)
 
     with ScriptedNode(cluster, script) as node:
@@ -240,7 +240,7 @@ def test_closing_fails_the_calls_in_flight_and_later_ones(cluster):
     async def main(node):
         client = AsyncClient(node.address)
         getting = asyncio.ensure_future(client.get("k"))
-        many = asyncio.ensure_future(client.get_many(["l", "m"]))
+        many = asyncio.ensure_future(client.get_many(["l", "m"], return_exceptions=True))
         await until(lambda: len(node.data_requests()) == 3)
 
         await client.close()

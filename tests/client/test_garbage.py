@@ -18,6 +18,7 @@ CALLS = {
     "typed get": lambda client: client.bucket("default", type=int).get("k"),
     "get_many": lambda client: client.get_many(["k"]),
     "put_many": lambda client: client.put_many({"k": 1}),
+    "put_many with errors as results": lambda client: client.put_many({"k": 1}, return_exceptions=True),
     "submit_get": lambda client: client.submit_get("k"),
 }
 
@@ -40,7 +41,7 @@ def test_reference_counting_frees_the_error_of_a_blocking_call(address, name):
         with Client(address) as client:
             try:
                 results = CALLS[name](client).result() if name == "submit_get" else CALLS[name](client)
-            except errors.Refused as error:
+            except (errors.Refused, errors.BatchFailed) as error:
                 return weakref.ref(error)
             return weakref.ref(results["k"])
 
@@ -56,7 +57,7 @@ def test_reference_counting_frees_the_error_of_an_awaited_call(address, kind, na
         async with kind(address) as client:
             try:
                 results = await CALLS[name](client)
-            except errors.Refused as error:
+            except (errors.Refused, errors.BatchFailed) as error:
                 return weakref.ref(error)
             return weakref.ref(results["k"])
 

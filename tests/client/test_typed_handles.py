@@ -182,7 +182,7 @@ def test_a_stored_value_that_does_not_fit_is_reported_and_kept(db):
                 read()
         assert watch.next().type == "synced"
 
-    results = orders.get_many(["bad", "good"])
+    results = orders.get_many(["bad", "good"], return_exceptions=True)
     assert isinstance(results["bad"], Malformed) and "'bad'" in str(results["bad"]) and results["good"].value == ORDER
     assert db.get("bad", bucket="old").value["day"] == 3
 

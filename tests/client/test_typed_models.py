@@ -355,7 +355,7 @@ def test_a_frozen_model_or_field_may_normalize(db, is_field_frozen):
 def test_a_validator_that_fails_on_one_stored_value_spares_the_other_keys(db):
     db.put_many({"good": {"stockCode": "a1"}, "bad": {"stockCode": 1}})
 
-    found = db.bucket("default", type=Product).get_many(["good", "bad"])
+    found = db.bucket("default", type=Product).get_many(["good", "bad"], return_exceptions=True)
 
     assert found["good"].value == Product(stockCode="A1")
     assert isinstance(found["bad"], Malformed)

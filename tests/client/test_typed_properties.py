@@ -186,7 +186,7 @@ def test_a_pydantic_dataclass_has_its_defaults_at_any_depth_and_its_constraints_
         new, expected = nest(Random(seed), New, New(1), pydantic_dataclass)
         hookless, _ = nest(Random(seed), New, New(1), pydantic_dataclass, hook=None)
 
-        found = db.bucket("default", type=hookless).get_many(["invalid"])
+        found = db.bucket("default", type=hookless).get_many(["invalid"], return_exceptions=True)
 
         assert db.bucket("default", type=new).get("valid").value == expected
         assert "age`: Input should be greater than 0" in str(found["invalid"])

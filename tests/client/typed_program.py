@@ -3,7 +3,8 @@
 from dataclasses import dataclass
 from typing import Any, assert_type
 
-from zdynamo import DELETE, AsyncClient, Client, KeyEvent, Range, StatusEvent
+from zdynamo import DELETE, AsyncClient, Client, KeyEvent, Range, StatusEvent, Value
+from zdynamo.errors import ZdynamoError
 from zdynamo.testkit import simulate
 
 
@@ -20,9 +21,10 @@ def typed(db: Client) -> None:
     assert_type(orders.update("7", lambda old: assert_type(old, Order | None) or DELETE), Order | None)
     assert_type(orders.range("a/", limit=1)[b"a/7"].value, Order)
     assert_type(next(orders.watch("7")).value, Order | None)
-    for found in orders.get_many(["7"]).values():
-        if not isinstance(found, Exception):
-            assert_type(found.value, Order | None)
+    assert_type(orders.get_many(["7"])["7"].value, Order | None)
+    assert_type(orders.get_many(["7"], return_exceptions=True)["7"], Value[Order, None] | ZdynamoError)
+    assert_type(orders.put_many({"7": Order(1)}), dict[str, bytes])
+    assert_type(orders.delete_many([b"7"], return_exceptions=True), dict[bytes, bool | ZdynamoError])
     assert_type(db.bucket("tags", type=list[str]).get("7").value, list[str] | None)
     assert_type(simulate().client().bucket("orders", type=Order).get("7").value, Order | None)
     orders.put("7", Order(1))
@@ -59,6 +61,8 @@ async def awaited(db: AsyncClient) -> None:
     assert_type((await orders.get("7")).value, Order | None)
     assert_type(await orders.update("7", lambda old: old or Order(1)), Order)
     assert_type((await orders.range("a/", limit=1))[b"a/7"].value, Order)
+    assert_type((await orders.get_many(["7"]))["7"].value, Order | None)
+    assert_type(await orders.put_many({"7": Order(1)}, return_exceptions=True), dict[str, bytes | ZdynamoError])
     async for event in orders.watch("7"):
         assert_type(event.value, Order | None)
         if event.type == "put":

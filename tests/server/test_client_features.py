@@ -177,7 +177,7 @@ def test_a_batch_returns_one_result_per_key(db: Client) -> None:
     names = [f"many-{number}" for number in range(1_000)]
 
     written = db.put_many({name: name for name in names}, deadline_ms=SETUP_MS)
-    found = db.get_many([*names, "absent", "k" * 5_001], deadline_ms=SETUP_MS)
+    found = db.get_many([*names, "absent", "k" * 5_001], deadline_ms=SETUP_MS, return_exceptions=True)
     deleted = db.delete_many([*names[:10], "absent"])
 
     assert [context for context in written.values() if not isinstance(context, bytes)] == []

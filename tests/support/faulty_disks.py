@@ -49,8 +49,8 @@ class FaultyCluster:
             values = {key: self._random.randbytes(1_500) for key in keys}
             for key in keys:
                 expected.pop(key, None)
-            stored = self._call("put_many", values, bucket=bucket)
-            deleted = self._call("delete_many", keys[::4], bucket=bucket)
+            stored = self._call("put_many", values, bucket=bucket, return_exceptions=True)
+            deleted = self._call("delete_many", keys[::4], bucket=bucket, return_exceptions=True)
             expected.update({key: values[key] for key in stored.keys() - keys[::4]})
             expected.update(dict.fromkeys(deleted.keys() & stored.keys()))
         return all(expected.keys() >= set(keys) for expected in self._expected.values())
@@ -60,7 +60,7 @@ class FaultyCluster:
         refused = 0
         for bucket, expected in self._expected.items():
             strict = {"pr": self._quorum} if bucket == "lww" else {}
-            found = self._call("get_many", list(expected), bucket=bucket, **strict)
+            found = self._call("get_many", list(expected), bucket=bucket, return_exceptions=True, **strict)
             wrong = [key for key, result in found.items() if (result.value if result else None) != expected[key]]
             assert not wrong, f"wrong values in {bucket}: {wrong}; errors: {self.errors}"
             refused += len(expected) - len(found)

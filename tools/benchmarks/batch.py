@@ -104,9 +104,11 @@ class ClientLoad:
 
     def _call_batch(self, op: str, keys: list[str]) -> None:
         if op == "put":
-            results: Mapping[str, object] = self._client.put_many(dict.fromkeys(keys, self._value), bucket=BUCKET)
+            results: Mapping[str, object] = self._client.put_many(
+                dict.fromkeys(keys, self._value), bucket=BUCKET, return_exceptions=True
+            )
         else:
-            results = self._client.get_many(keys, bucket=BUCKET)
+            results = self._client.get_many(keys, bucket=BUCKET, return_exceptions=True)
         self.errors += sum(isinstance(result, ZdynamoError) for result in results.values())
 
 

@@ -127,7 +127,7 @@ def put_keys(cluster: KillableCluster, count: int, value_bytes: int = 100) -> No
 
 
 def _put_batch(client: Client, values: dict[str, bytes], *, ttl_ms: int) -> None:
-    for result in client.put_many(values, bucket=BUCKET, ttl_ms=ttl_ms).values():
+    for result in client.put_many(values, bucket=BUCKET, ttl_ms=ttl_ms, return_exceptions=True).values():
         if isinstance(result, Exception):
             raise ClusterFailed(f"a put failed: {result}")
 

@@ -299,6 +299,6 @@ def delete_keys_on_exit(nodes: Sequence[str], load: LoadGenerator) -> Iterator[N
     finally:
         if nodes:
             with Client(*nodes, deadline_ms=CLEANUP_MS) as client:
-                results = client.delete_many(load.names, bucket=BUCKET)
+                results = client.delete_many(load.names, bucket=BUCKET, return_exceptions=True)
             if failed := sum(isinstance(result, ZdynamoError) for result in results.values()):
                 note(f"{counted(failed, 'key')} could not be deleted: run `zdynamo delete --all --bucket {BUCKET}`")

@@ -61,7 +61,7 @@ def test_closing_fails_the_pending_keys_of_a_batch_in_another_thread():
     with ScriptedNode(cluster) as node, ThreadPoolExecutor(1) as pool:
         client = Client(node.address)
         node.holds = lambda request: isinstance(request, Get) and request.key == b"held"
-        getting = pool.submit(client.get_many, ["k", "held"])
+        getting = pool.submit(client.get_many, ["k", "held"], return_exceptions=True)
         wait_until(lambda: len(node.data_requests()) == 2)
         client.members()  # This response follows the one for k.
 

@@ -54,9 +54,9 @@ class Load:
                 if self.stop.is_set() or self.errors[site]:
                     return
                 bucket, keys = BUCKETS[number % 2], [f"{site}-{number}-{each}" for each in range(BATCH)]
-                written = client.put_many(dict(zip(keys, keys, strict=True)), bucket=bucket)
+                written = client.put_many(dict(zip(keys, keys, strict=True)), bucket=bucket, return_exceptions=True)
                 self.acknowledged[site] += [(bucket, key) for key in keys if not isinstance(written[key], Exception)]
-                outcomes = [*written.values(), *client.get_many(keys, bucket=bucket).values()]
+                outcomes = [*written.values(), *client.get_many(keys, bucket=bucket, return_exceptions=True).values()]
                 self.errors[site] += [each for each in outcomes if isinstance(each, Exception)]
 
     def wait_for_batches(self, batches, at):

@@ -50,7 +50,7 @@ class Writer:
     def write(self, count: int) -> None:
         for bucket, acknowledged in self.acknowledged.items():
             keys = [f"key-{self._result.requests + number}" for number in range(count)]
-            outcomes = self._client.put_many({key: key for key in keys}, bucket=bucket)
+            outcomes = self._client.put_many({key: key for key in keys}, bucket=bucket, return_exceptions=True)
             stored = [key for key in keys if not isinstance(outcomes[key], Exception)]
             self._result.requests += count
             self._result.failed += count - len(stored)
@@ -59,7 +59,7 @@ class Writer:
 
     def verify(self, bucket: str, keys: list[str]) -> None:
         self._result.requests += len(keys)
-        for key, read in self._client.get_many(keys, bucket=bucket).items():
+        for key, read in self._client.get_many(keys, bucket=bucket, return_exceptions=True).items():
             if isinstance(read, Exception):
                 self._result.failed += 1
             elif key not in read.siblings:

@@ -151,7 +151,9 @@ def measure_native(db: Client, prefix: str, keys: int) -> float:
     """Return the rate of puts of new keys. Raises: SystemFailed."""
     started = time.monotonic()
     for chunk in chunks(range(keys)):
-        for outcome in db.put_many({f"{prefix}:{number}": VALUE for number in chunk}, bucket=NATIVE_BUCKET).values():
+        for outcome in db.put_many(
+            {f"{prefix}:{number}": VALUE for number in chunk}, bucket=NATIVE_BUCKET, return_exceptions=True
+        ).values():
             if isinstance(outcome, Exception):
                 raise SystemFailed(f"a put failed: {outcome}")
     return round(keys / (time.monotonic() - started))
@@ -198,7 +200,7 @@ def compare(source: Redis, db: Client, numbers: range) -> tuple[int, int]:
     different = error_ms = 0
     for chunk in track(chunks(numbers), "comparing"):
         rows: Any = source.eval(READ_SCRIPT, 0, chunk.start, chunk.stop)
-        copies = db.get_many([f"key:{number}" for number in chunk], bucket=BUCKET)
+        copies = db.get_many([f"key:{number}" for number in chunk], bucket=BUCKET, return_exceptions=True)
         for number, (type_name, reply, expires_ms) in zip(chunk, rows, strict=True):
             if not isinstance(copy := copies[f"key:{number}"], Value):
                 raise SystemFailed(f"a get failed: {copy}")

@@ -181,7 +181,7 @@ def fill(client: Client, bucket: str) -> dict[str, bytes]:
     contexts = {}
     for start in range(0, len(NAMES), FILL_KEYS):
         values = dict.fromkeys(NAMES[start : start + FILL_KEYS], VALUE)
-        for name, result in client.put_many(values, bucket=bucket).items():
+        for name, result in client.put_many(values, bucket=bucket, return_exceptions=True).items():
             if not isinstance(result, bytes):
                 raise SystemFailed(f"zdynamo failed to store the initial keys: {result}")
             contexts[name] = result

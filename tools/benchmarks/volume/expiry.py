@@ -79,7 +79,7 @@ async def _write_and_observe(cluster: KillableCluster, options: Options) -> Resu
     async def write(client: AsyncClient) -> None:
         while True:
             values = {f"session-{next(numbers)}": os.urandom(options.value_bytes) for _ in range(BATCH)}
-            results = await client.put_many(values, bucket=BUCKET, ttl_ms=options.ttl_ms)
+            results = await client.put_many(values, bucket=BUCKET, ttl_ms=options.ttl_ms, return_exceptions=True)
             puts.update("failed" if isinstance(each, Exception) else "done" for each in results.values())
 
     async with AsyncClient(*cluster.addresses) as client, asyncio.TaskGroup() as tasks:

@@ -139,9 +139,7 @@ def read_sequential_keys(client: Client, recorder: Recorder) -> None:
     for bucket, names in keys.items():
         for batch in _batches(sorted(names)):
             results = client.get_many(batch, bucket=bucket, r=owners, deadline_ms=SETUP_SECONDS * 1_000)
-            for key in batch:
-                if isinstance(found := results[key], Exception):
-                    raise found
+            for key, found in results.items():
                 call = SequentialCall("get", bucket, key, client="final", begin_ms=recorder.now_ms(), is_final=True)
                 _store_result(call, found)
                 recorder.add(call)

@@ -161,7 +161,7 @@ def _apply_to_input(client: "Client", operation: Callable[..., Batch[T]], option
     """Apply a multi-key operation to the keys of standard input, and yield the results of each page."""
     sender = BulkSender(client._now_ms, client._deadline_ms)
     for page in _pages(options["bucket"]):
-        batch = operation(client, page, **options)
+        batch = operation(client, page, return_exceptions=True, **options)
         yield batch.read(client._run(sender.send(batch.requests)))
 
 

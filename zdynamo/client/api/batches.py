@@ -5,8 +5,8 @@ from typing import TypeVar
 
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.errors import Refused, ZdynamoError
-from zdynamo.protocol.client import ClientRequest
+from zdynamo.errors import BatchFailed, Refused, RequestError, ZdynamoError
+from zdynamo.protocol.client import ClientRequest, Done
 
 K = TypeVar("K", bound=str | bytes)
 T = TypeVar("T")
@@ -18,12 +18,14 @@ def batch_of(
     read: Callable[..., T],
     deadline_ms: int,
     *,
+    return_exceptions: bool,
     passes_key: bool = False,
 ) -> Batch[dict[K, T | ZdynamoError]]:
     """Build a batch whose result maps each key to `read(outcome)`, or to the error for that key.
 
-    If `passes_key`, the call is `read(key, outcome)`. The errors have no tracebacks, which would form reference cycles
-    with the caller's frame.
+    Unless `return_exceptions` is true, reading a result that has an error raises `BatchFailed`. If `passes_key`, the
+    call is `read(key, outcome)`. The errors have no tracebacks, which would form reference cycles with the caller's
+    frame.
 
     Raises: TypeError if a key or value has the wrong type. Nothing is sent in that case.
     """
@@ -46,9 +48,14 @@ def batch_of(
 
     def answers(outcomes: list[Outcome]) -> dict[K, T | ZdynamoError]:
         following = iter(outcomes)
-        return {
+        results = {
             key: request if isinstance(request, ZdynamoError) else answer(key, next(following))
             for key, request in requests.items()
         }
+        errors = {key: result for key, result in results.items() if isinstance(result, ZdynamoError)}
+        if errors and not return_exceptions:
+            is_unknown = any(isinstance(error, RequestError) and error.may_be_applied for error in errors.values())
+            raise BatchFailed(results, errors, may_be_applied=is_unknown or Done in map(type, outcomes))
+        return results
 
     return Batch(sent, read=answers, deadline_ms=deadline_ms)
