@@ -24,7 +24,7 @@ AT_ONCE = 200
 def save(db: Client, bucket: str, path: str) -> int:
     """Save a bucket and return the number of keys. The result is not a point-in-time snapshot."""
     saved = 0
-    with open(f"{path}.part", "wb") as file:
+    with open(f"{path}.part", "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         keys = db.keys(bucket=bucket)
         while some := list(islice(keys, AT_ONCE)):
             for key, found in db.get_many(some, bucket=bucket).items():

@@ -211,6 +211,18 @@ def test_get_merges_siblings_if_the_buckets_function_can_be_imported(run, db):
     assert run("get", "cart", "--bucket=broken").stdout.startswith("1: ")
 
 
+def test_get_fails_for_siblings_unless_the_script_asks_for_json(run, db):
+    context = db.put("host", "db0", bucket="hosts")
+    for value in ("db1", "db2"):
+        db.put("host", value, bucket="hosts", context=context)
+
+    for key in ("host", "-"):
+        plain, as_json = (run("get", key, "--bucket=hosts", *flags, stdin=b"host\n") for flags in ([], ["--json"]))
+
+        assert (plain.returncode, "siblings" in plain.stderr) == (1, True)
+        assert (as_json.returncode, sorted(json.loads(as_json.stdout)["siblings"])) == (0, ["db1", "db2"])
+
+
 def test_an_oversized_prefix_is_refused_by_the_client(db):
     with pytest.raises(Refused, match="the prefix has 1048576 bytes"):
         list(db.keys(prefix=bytes(2**20)))

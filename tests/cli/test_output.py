@@ -25,7 +25,7 @@ from zdynamo.console import ProgressMeter, format_table, one_line, show_table
         ({b"a": 1, b"\xff": 2}, {"a": 1, '{"base64": "/w=="}': 2}),
         ({1: "one"}, {"1": "one"}),
         ({1: "a", "1": "b"}, {"entries": [[1, "a"], ["1", "b"]]}),
-        ([float("nan"), float("-inf")], [None, None]),
+        ([float("nan"), float("-inf")], ["NaN", "-Infinity"]),
         (datetime(2026, 1, 2, tzinfo=UTC), "2026-01-02T00:00:00+00:00"),
     ],
 )

@@ -115,6 +115,7 @@ def test_the_plugin_loads_once_under_its_name_of_0_1(flags, tmp_path):
 def test_the_shell_examples_print_the_documented_output(release, page, cluster, tmp_path):
     lines = "".join(INTERACTIVE.sub("", block) for block in examples(release, page, "bash", cluster)).splitlines()
     script = "\n".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
+    script = script.replace("zdynamo get list\n", "zdynamo get list && exit 1\n", 1)  # The key has siblings.
     expected = without_wording("".join(line for line in lines if not line.startswith("$ ")))
     variable = NODE_VARIABLES.get(release.version, "ZDYNAMO_NODES")
 

@@ -23,7 +23,7 @@ WRITTEN = {
     "hash": ("HSET k z 1 a 2", {b"z": b"1", b"a": b"2"}, {"z": "1", "a": "2"}),
     "list": ("RPUSH k z a z", [b"z", b"a", b"z"], ["z", "a", "z"]),
     "set": ("SADD k z \xff a", {b"a", b"z", b"\xff"}, ["a", "z", {"base64": "/w=="}]),
-    "zset": ("ZADD k inf z 2.5 a", {b"a": 2.5, b"z": math.inf}, {"a": 2.5, "z": None}),
+    "zset": ("ZADD k inf z 2.5 a", {b"a": 2.5, b"z": math.inf}, {"a": 2.5, "z": "Infinity"}),
 }
 
 

@@ -133,6 +133,17 @@ def test_the_format_depends_on_the_terminal_unless_it_is_set(output, log_format,
     assert output.getvalue().startswith("{") == is_json
 
 
+@pytest.mark.parametrize("log_format", ["human", "json"])
+def test_no_field_sends_control_characters_to_the_terminal(output, log_format):
+    name = "x\x1b[2J\x07\x9b\u202e"
+    with redirect_stderr(output):
+        configure(LogSettings(format=log_format))
+
+    Log(name).note("info", "record.large", {"bucket": name, "buckets": [name], "error": OSError(name)})
+
+    assert output.getvalue().removesuffix("\n").isprintable()
+
+
 def test_logging_continues_after_a_failed_write(output):
     with redirect_stderr(output):
         configure(LogSettings())

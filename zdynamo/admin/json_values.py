@@ -62,13 +62,13 @@ def is_base64_object(value: Any) -> bool:
 def json_value(value: Any) -> Any:
     """Convert a value to data that JSON can represent.
 
-    Bytes that are not UTF-8 become `{"base64": ...}`, and NaN and the infinities become null. A dict whose keys would
-    collide as text, such as 1 and "1", becomes `{"entries": [[key, value], ...]}`.
+    Bytes that are not UTF-8 become `{"base64": ...}`, and NaN and the infinities become "NaN", "Infinity" and
+    "-Infinity". A dict whose keys would collide as text, such as 1 and "1", becomes `{"entries": [[key, value], ...]}`.
     """
     if value is None or isinstance(value, str | bool | int):
         return value
     if isinstance(value, float):
-        return value if math.isfinite(value) else None
+        return value if math.isfinite(value) else json.dumps(value)
     if isinstance(value, bytes):
         try:
             return value.decode()

@@ -19,7 +19,7 @@ from zdynamo.backup.jsonl import decode_key
 from zdynamo.console import WrongUsage
 from zdynamo.errors import ZdynamoError
 from zdynamo.parsing.text import join_chunks, read_chunks, to_utf8
-from zdynamo.system.durable import write_atomically
+from zdynamo.system.durable import open_private, write_atomically
 
 FILE_BYTES_MAX = 2**30  # A larger file is refused.
 REMEDY = "pass another file, or delete this one to start from the current state"
@@ -88,8 +88,8 @@ class StateFile:
     def announce(self, key: bytes) -> None:
         """List a key that the consumer is about to receive. Raises: ZdynamoError."""
         if key not in self.revisions:
-            with self._writing(), self._journal.open("a") as journal:
-                journal.write(f"{key.hex()}\n")
+            with self._writing(), open_private(self._journal, "ab") as journal:
+                journal.write(f"{key.hex()}\n".encode())
             self.record(key, UNKNOWN)
 
     def record(self, key: bytes, revision: Revision | None) -> None:

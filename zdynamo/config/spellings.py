@@ -33,6 +33,8 @@ def normalize(section: str, key: str, value: Any) -> Any:
         return values.parse_boolean(value)
     if (number := getattr(kind, "__origin__", kind)) in (int, float):
         return _parse_number(key, number, value)
+    if setting == "node.data" and not value.strip():  # An unset shell variable must not select the working directory.
+        raise ValueError("specify the data directory, or . for the working directory")
     if setting in PATHS:
         return values.parse_path(value)
     if key == "conflict":

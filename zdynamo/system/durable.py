@@ -5,6 +5,7 @@ import os
 import time
 from contextlib import suppress
 from pathlib import Path
+from typing import BinaryIO, Literal
 
 from zdynamo.system.platforms import IS_WINDOWS
 
@@ -58,10 +59,15 @@ def rename_durably(source: Path, target: Path) -> None:
         sync_path(directory)
 
 
+def open_private(path: Path, mode: Literal["wb", "ab"]) -> BinaryIO:
+    """Open a file for writing. A new file is not world-readable."""
+    return open(path, mode, opener=lambda name, flags: os.open(name, flags, 0o660))
+
+
 def write_atomically(path: Path, content: bytes) -> None:
-    """Create or replace a file, so that a crash leaves either the old or the new content."""
+    """Create or replace a private file, so that a crash leaves either the old or the new content."""
     draft = path.with_name(f"{path.name}.new")
-    with draft.open("wb") as file:
+    with open_private(draft, "wb") as file:
         file.write(content)
         file.flush()
         os.fsync(file.fileno())

@@ -45,7 +45,7 @@ class Logging(Log):
         self._node = node
 
     def note(self, level: str, name: str, fields: dict[str, object]) -> None:
-        text = " ".join(f"{key}={value}" for key, value in fields.items())
+        text = " ".join(f"{key}={value!r}" for key, value in fields.items())
         logging.getLogger("zdynamo").log(LEVELS[level], "%s: %s %s", self._node, name, text)
 
 

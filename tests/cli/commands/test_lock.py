@@ -39,7 +39,7 @@ def client(linearizable):
 def lock(linearizable):
     """Return a function that runs `zdynamo lock` in this process."""
     return lambda *arguments: as_text(
-        zdynamo("lock", "--bucket", "exact", *arguments, ZDYNAMO_NODES=linearizable.address("a"))
+        zdynamo("lock", *arguments, ZDYNAMO_NODES=linearizable.address("a"), ZDYNAMO_BUCKET="exact")
     )
 
 

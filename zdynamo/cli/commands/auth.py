@@ -73,10 +73,8 @@ def token(
 
     if show and not (name or key or read or write or days):
         return _show_tokens(as_json=as_json)
-    if show or as_json or not key:
+    if show or as_json or not (name and key):
         raise WrongUsage("pass NAME and --key to create a token, or only --show [--json] to describe ZDYNAMO_TOKEN")
-    if not name or not all([*(read or ()), *(write or ())]):
-        raise typer.BadParameter("the token name and bucket names must not be empty")
     with as_usage(ConfigError):
         [secret] = read_keys([key], "--key")
     if secret is None:

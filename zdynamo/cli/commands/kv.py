@@ -153,13 +153,14 @@ def get(
     """Print the value of a key.
 
     Prints the raw value, or with --json the value, its context and, in a linearizable bucket, its version. Siblings
-    (values of concurrent writes) are numbered. If values may have newlines, use --json, which lists them under
-    "siblings". To resolve siblings, run zdynamo put KEY VALUE --context C with the context from --json.
+    (values of concurrent writes) are numbered, and the exit code is 1. To accept siblings, or if values may have
+    newlines, use --json, which lists them under "siblings". To resolve siblings, run zdynamo put KEY VALUE --context C
+    with the context from --json.
 
     The exit code is 3 if R replicas agree that there is no value. The context then includes any earlier delete.
 
     If KEY is -, keys are read from standard input, one per line or in the format of `keys --json`. Each result is
-    printed as one JSON line.
+    printed as one JSON line. Without --json, a key with siblings makes the exit code 1.
 
     Example: zdynamo get greeting
 
@@ -171,7 +172,7 @@ def get(
         from zdynamo.cli.commands import many_keys
 
         if key == FROM_INPUT:
-            many_keys.get_lines(client, exact=exact, bucket=bucket, r=r, pr=pr)
+            many_keys.get_lines(client, exact=exact, accepts_siblings=as_json, bucket=bucket, r=r, pr=pr)
             return
         found = client.get(os.fsencode(key), bucket=bucket, r=r, pr=pr)
     if as_json:
@@ -193,6 +194,7 @@ def get(
     for number, sibling in enumerate(siblings, 1):
         print(f"{number}: ", end="", flush=True)
         show_value(sibling + b"\n" if isinstance(sibling, bytes) and not sys.stdout.isatty() else sibling)
+    raise typer.Exit(FAILED)
 
 
 def delete(

@@ -41,7 +41,7 @@ BATCH_KEYS = 1_000
 LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consist of the lines of a dump.
 
 
-def get_lines(client: "Client", *, exact: bool, **options: Any) -> None:
+def get_lines(client: "Client", *, exact: bool, accepts_siblings: bool, **options: Any) -> None:
     """Get each key listed on standard input, and print the results as JSON Lines."""
     absent = failed = 0
     for results in _apply_to_input(client, get_many, options):
@@ -49,6 +49,9 @@ def get_lines(client: "Client", *, exact: bool, **options: Any) -> None:
             line = print_result(key, found, exact=exact)
             failed += "error" in line
             absent += line.get("found") is False
+            if "siblings" in line and "value" not in line and not accepts_siblings:
+                note(f"{key.decode(errors='replace')} has siblings: resolve them, or pass --json to accept them")
+                failed += 1
     if failed or absent:
         raise typer.Exit(FAILED if failed else NOT_FOUND)
 
