@@ -2,6 +2,7 @@
 
 import re
 import runpy
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -28,16 +29,20 @@ def test_the_reference_is_up_to_date(generator: dict[str, Any]) -> None:
     )
 
 
-def test_the_commented_file_holds_exactly_the_defaults() -> None:
+def test_a_copy_of_the_commented_file_sets_nothing_and_so_follows_later_defaults() -> None:
+    sections = tomllib.loads((ROOT / "configs" / "zdynamo.toml").read_text())
+
+    assert sections["storage"] == {}
+    assert not any(sections.values())
     assert load(ROOT / "configs" / "zdynamo.toml", {}, {}) == Config()
 
 
-def test_the_commented_bucket_has_the_defaults(tmp_path: Path) -> None:
-    commented = (ROOT / "configs" / "zdynamo.toml").read_text().partition("# [buckets.")
+def test_the_commented_values_are_the_defaults(tmp_path: Path) -> None:
     path = tmp_path / "node.toml"
-    path.write_text(re.sub("^# ?", "", commented[1] + commented[2], flags=re.MULTILINE))
+    path.write_text(re.sub(r"^#(?=\S)", "", (ROOT / "configs" / "zdynamo.toml").read_text(), flags=re.MULTILINE))
 
-    assert load(path, {}, {}).buckets == {"notes": BucketSettings()}
+    assert tomllib.loads(path.read_text())["storage"]["durability"] == "always"
+    assert load(path, {}, {}) == Config(buckets={"notes": BucketSettings()})
 
 
 def test_the_example_buckets_in_the_reference_are_valid(tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ NAME = r"([a-z][\w-]*)"
 CALL = re.compile(rf'_bucket\(\s*"{NAME}"((?:[^()]|\([^()]*\))*)\)')
 COMMAND = re.compile(rf"bucket (create|set) {NAME}((?: +--?[a-z-]+(?:[ =]\w(?:[\w:.]*\w)?)?)*)")
 FLAG = re.compile(r" --?([a-z-]+)(?:[ =](\w\S*))?")
-TABLE = re.compile(rf"\[buckets\.{NAME}\].*\n((?:(?: *(?:# )?\w+ = .*|#.*)\n)*)")
+TABLE = re.compile(rf"\[buckets\.{NAME}\].*\n((?:(?: *(?:# ?)?\w+ = .*|#.*)\n)*)")
 MARKER = re.compile(r"buckets=(\{\".*\}\})")
 DUMP_LINE = re.compile(rf'"bucket": "{NAME}", "settings": (\{{.*?\}})')
 REQUEST = re.compile(r"-X (PUT|PATCH) (\S+) .*?'(\{.*?\})'")

@@ -1,4 +1,4 @@
-"""The survivors of a power cut wait a minute for an owner that stays down, and then serve without it."""
+"""Under `interval`, the survivors of a power cut wait a minute for an owner that stays down, and then serve."""
 
 import re
 from contextlib import closing
@@ -26,7 +26,7 @@ def short_wait(monkeypatch):
 
 @pytest.fixture
 def cluster():
-    with closing(simulate(partitions=2)) as cluster:
+    with closing(simulate(partitions=2, durability="interval")) as cluster:
         yield cluster
 
 
@@ -251,7 +251,7 @@ def test_an_owner_that_restarts_late_in_a_long_recovery_gets_a_new_wait(cluster,
 
 @pytest.mark.slow
 def test_another_node_that_keeps_failing_does_not_prolong_the_wait(short_wait):
-    with closing(simulate(nodes=5, partitions=4)) as cluster:
+    with closing(simulate(nodes=5, partitions=4, durability="interval")) as cluster:
         cluster.kill("c")
         cluster.cut_power("b")
         cluster.start("b")

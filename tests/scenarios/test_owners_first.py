@@ -240,14 +240,20 @@ def test_two_full_disks_cost_no_further_attempt():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("sync_ms", [300, 3_000, 60_000])
-def test_puts_tolerate_two_owners_with_slow_disks(sync_ms):
-    scene = Scene()
+@pytest.mark.parametrize("durability", ["always", "interval"])
+def test_puts_tolerate_two_owners_with_slow_disks(durability, sync_ms):
+    scene = Scene(durability=durability)
     for name in scene.owners[1:]:
         scene.cluster.simulation.disks[name].sync_ms = sync_ms
 
     for value in range(40):
         scene.db.put("k", value, bucket="b")
         scene.cluster.run(200)
+    if durability == "always":  # An owner reveals no write before its fsync, so a read of all three needs their disks.
+        for disk in scene.cluster.simulation.disks.values():
+            disk.sync_ms = 0
+        scene.cluster.run(sync_ms)
+        scene.cluster.wait_until_ready()
 
     assert scene.db.get("k", bucket="b", pr=3).value == 39
 

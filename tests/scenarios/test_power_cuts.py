@@ -1,4 +1,7 @@
-"""After a power cut of all nodes, requests succeed as soon as every owner is up, while recovery continues."""
+"""By default, a power cut of all nodes loses nothing, and needs no recovery.
+
+Under `interval`, requests succeed as soon as every owner is up, while recovery continues.
+"""
 
 from contextlib import closing
 
@@ -12,7 +15,7 @@ from zdynamo.testkit import simulate
 @pytest.fixture
 def recovering():
     """Yield a cluster whose nodes are all off. Only `c` has the key `late`, and no recovery will finish."""
-    with closing(simulate(partitions=4, without=("anti_entropy", "hinted_handoff"))) as cluster:
+    with closing(simulate(partitions=4, without=("anti_entropy", "hinted_handoff"), durability="interval")) as cluster:
         client = cluster.client()
         for key in ("kept", "deleted"):
             client.put(key, 1, w=3)
@@ -31,6 +34,22 @@ def start(cluster, names):
     for name in names:
         cluster.start(name)
     cluster.run(3_000)
+
+
+@pytest.mark.parametrize(("nodes", "returning"), [(1, "a"), (3, "abc"), (3, "ab")])
+def test_by_default_acknowledged_puts_and_deletes_survive_and_are_served_without_a_wait(nodes, returning):
+    with closing(simulate(nodes=nodes, partitions=2)) as cluster:
+        client = cluster.client()
+        client.put("deleted", 1)
+        cluster.run(1_500)
+        client.put("kept", 1)
+        client.delete("deleted")
+
+        for name in cluster.names:
+            cluster.cut_power(name)
+        start(cluster, returning)
+
+        assert list(cluster.client(via="a").keys()) == [b"kept"]
 
 
 def test_gets_updates_and_listings_see_the_merge_of_all_owners(recovering):

@@ -8,11 +8,11 @@ from zdynamo.simulation.checks.cluster_invariants import records
 from zdynamo.simulation.simulator import START_WALL_MS
 from zdynamo.testkit import simulate
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("consistency", ["eventual", "linearizable"])]
+pytestmark = pytest.mark.slow
 
 
-def cluster(consistency):
-    sim = simulate(partitions=1)
+def cluster(consistency, durability="always"):
+    sim = simulate(partitions=1, durability=durability)
     sim.client().create_bucket("sessions", consistency=consistency)
     return sim
 
@@ -31,19 +31,24 @@ def copies_with(sim, text):
     return sum(text in key + stored for name in sim.simulation.nodes for key, stored in records(sim.simulation, name))
 
 
-def test_one_partition_on_slow_disks_keeps_up(consistency):
-    sim = cluster(consistency)
+@pytest.mark.parametrize(
+    ("consistency", "durability", "late_seconds"),  # Writes that wait for a slow fsync are retried, and stay longer.
+    [("eventual", "interval", 25), ("eventual", "always", 85), ("linearizable", "always", 85)],
+)
+def test_one_partition_on_slow_disks_keeps_up(consistency, durability, late_seconds):
+    sim = cluster(consistency, durability)
     for disk in sim.simulation.disks.values():
         disk.sync_ms = 80
 
     write(sim, "early", per_s=150, seconds=40)
-    write(sim, "late", per_s=150, seconds=25 if consistency == "eventual" else 85)
+    write(sim, "late", per_s=150, seconds=late_seconds)
 
     early = [stored for name in sim.names for key, stored in records(sim.simulation, name) if b"early" in key]
     wall_ms = START_WALL_MS + sim.time_ms  # The manual lets a retried write stay for 60 s.
     assert [each for each in early if not has_recent_retries(decode_record(each), wall_ms, within_ms=60_000)] == []
 
 
+@pytest.mark.parametrize("consistency", ["eventual", "linearizable"])
 def test_an_outage_of_the_first_owner_keeps_no_values_and_leaves_no_records(consistency):
     sim = cluster(consistency)
     first = sim.owners("any")[0]

@@ -201,7 +201,8 @@ def test_a_watch_is_stale_without_a_quorum_and_catches_up_with_its_node(cluster,
         ]
 
 
-def test_a_node_reports_a_gap_when_it_has_recovered_from_a_power_cut(cluster):
+def test_a_node_reports_a_gap_when_it_has_recovered_from_a_power_cut():
+    cluster = SimulatedCluster(2, Shape(durability="interval"))
     cluster.isolate("c")  # Delays the recovery until the watch has subscribed.
     cluster.cut_power("c")
     cluster.start("c")

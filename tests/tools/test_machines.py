@@ -15,15 +15,12 @@ def test_the_manual_has_the_code_blocks_that_the_tool_runs():
     assert "$ zdynamo health" in cluster.VERIFY
 
 
-@pytest.mark.parametrize(
-    ("begin_ms", "shared_cuts", "holds"),
-    [(3_900, [CUT], False), (4_100, [CUT], True), (4_100, [], False), (5_100, [CUT], False)],
-)
-def test_only_a_write_of_the_last_second_before_a_cut_of_several_machines_may_be_lost(begin_ms, shared_cuts, holds):
+@pytest.mark.parametrize(("final_values", "holds"), [((), False), (("v",), True)])
+def test_a_write_just_before_a_power_cut_must_survive(final_values, holds):
     put = Call(
-        worker=0, client="", kind="put", bucket=SLOPPY, key="k", value="v", begin_ms=begin_ms, took_ms=5, deadline_ms=99
+        worker=0, client="", kind="put", bucket=SLOPPY, key="k", value="v", begin_ms=4_990, took_ms=5, deadline_ms=99
     )
 
-    result = judge_run([put, CUT, FinalValues(SLOPPY, "k", values=())], shared_cuts)
+    result = judge_run([put, CUT, FinalValues(SLOPPY, "k", values=final_values)])
 
     assert result.holds is holds

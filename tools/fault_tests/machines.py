@@ -14,7 +14,6 @@ from deployment import ROOT
 from harness.cluster import run_folder, run_zdynamo
 from harness.runner import CheckedResult, Seed, random_seed
 from msgspec import Struct, field
-from msgspec.structs import replace
 
 from fault_tests.experiment import history
 from fault_tests.experiment.evidence import keep_evidence
@@ -24,8 +23,6 @@ from fault_tests.guests.guest import ISOLATED, create_network, isolate, on_host
 from fault_tests.guests.scenarios import SCENARIOS, restore
 from fault_tests.workloads.light_load import LightLoad
 from zdynamo.console import WrongUsage, note
-
-UNSYNCED_MS = 1_000  # The default of `storage.flush_interval_ms`.
 
 
 class Options(Struct):
@@ -37,7 +34,6 @@ class Options(Struct):
 
 class Result(CheckedResult):
     acknowledged: int  # Ordinary writes that must survive.
-    unsynced: int  # Further ones, which a power cut was allowed to lose.
     linearizable: int  # Successful calls.
 
 
@@ -54,7 +50,7 @@ def run(options: Options) -> Result:
         announce(cluster, "deploying three machines")
         cluster.deploy()
         run_scenarios(cluster, options)
-        result = judge_run(cluster.recorder.lines, cluster.shared_cuts)
+        result = judge_run(cluster.recorder.lines)
         if result.holds:
             on_failure.pop_all()
     return result
@@ -62,9 +58,6 @@ def run(options: Options) -> Result:
 
 def show(result: Result) -> None:
     print(f"{result.acknowledged:,} ordinary writes and {result.linearizable:,} linearizable calls were checked")
-    print(
-        f"{result.unsynced:,} further writes fell into the last second before a power cut, and were allowed to be lost"
-    )
 
 
 def build_image(cache: Path, checkout: Path) -> None:
@@ -99,20 +92,8 @@ def run_scenarios(cluster: GuestCluster, options: Options) -> None:
             load.read_restored_values()
 
 
-def judge_run(lines: Sequence[history.Line], shared_cuts: Sequence[history.FaultRecord]) -> Result:
-    """Apply the checks of the chaos tests.
-
-    If several machines lose power, each can lose "the node's writes of one `storage.flush_interval_ms`"
-    (docs/durability.md). Those ordinary writes therefore count as having an unknown outcome. [exemption: shared-cut]
-    """
-    checked = list(lines)
-    unsynced = 0
-    for index, line in enumerate(lines):
-        if not isinstance(line, history.Call) or line.kind == "get" or line.outcome != "ok":
-            continue
-        if any(cut.at_ms - UNSYNCED_MS <= line.end_ms and line.begin_ms <= cut.ended_ms for cut in shared_cuts):
-            checked[index] = replace(line, outcome="unknown")
-            unsynced += 1
-    verdict = judge(checked)
+def judge_run(lines: Sequence[history.Line]) -> Result:
+    """Apply the checks of the chaos tests."""
+    verdict = judge(lines)
     linearizable = sum(verdict.linearizable.succeeded.values()) if verdict.linearizable else 0
-    return Result(verdict.acknowledged, unsynced, linearizable, problems=verdict.violations)
+    return Result(verdict.acknowledged, linearizable, problems=verdict.violations)

@@ -21,6 +21,7 @@ WIDTH = 110
 
 TOML_HEAD = """\
 # Every option of a node, with its default: zdynamo start --config FILE
+# To change an option, remove the # before its name. The others then follow the defaults of later releases.
 # Command-line flags override ZDYNAMO_SECTION_KEY environment variables, which override this file.
 # Generated from zdynamo/config/options.py by `make options`.
 """
@@ -55,7 +56,6 @@ TOML_BUCKETS = """\
 # Each [buckets.NAME] table overrides the cluster defaults for one bucket. Every node needs the same tables;
 # differences are reported in the log and in `zdynamo status`. There are no flags or variables for buckets.
 # A bucket without a table uses [quorum], keeps siblings and has no default TTL.
-#
 """
 
 
@@ -69,25 +69,20 @@ class Option(NamedTuple):
 
 
 def toml() -> str:
-    """Render the example configuration file."""
+    """Render the example configuration file, in which every value is commented out."""
     lines = [TOML_HEAD]
     for section, about in sections():
-        lines.append(f"# {about}\n[{section}]")
-        for option in options(section):
-            explained = f"{option.description} {option.bounds}".strip()
-            lines += [*textwrap.wrap(explained, WIDTH, initial_indent="# ", subsequent_indent="# ")]
-            lines.append(f"{option.key} = {option.default}\n")
-    return "\n".join((*lines, bucket_example()))
+        lines += [f"# {about}\n[{section}]", *commented_options(section)]
+    lines += [f"{TOML_BUCKETS}#[{BUCKETS}.notes]\n", *commented_options(BUCKETS)]
+    return "\n".join(lines)
 
 
-def bucket_example() -> str:
-    """Render an example bucket table, commented out so that it defines no bucket."""
-    lines = [TOML_BUCKETS + f"# [{BUCKETS}.notes]"]
-    for option in options(BUCKETS):
+def commented_options(section: str) -> Iterator[str]:
+    """Yield the lines that describe each option of a section and show its default."""
+    for option in options(section):
         explained = f"{option.description} {option.bounds}".strip()
-        lines += [*textwrap.wrap(explained, WIDTH, initial_indent="# # ", subsequent_indent="# # ")]
-        lines.append(f"# {option.key} = {option.default}\n#")
-    return "\n".join(lines).removesuffix("\n#") + "\n"
+        yield from textwrap.wrap(explained, WIDTH, initial_indent="# ", subsequent_indent="# ")
+        yield f"#{option.key} = {option.default}\n"
 
 
 def markdown() -> str:

@@ -17,7 +17,6 @@ from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.server.settings import limits_of, timing_of
 from zdynamo.simulation.checks.cluster_invariants import all_own
-from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import CLIENT, Simulation
 from zdynamo.testkit import mechanisms
@@ -209,7 +208,7 @@ class SimulatedCluster:
         self.simulation.stop(name)
 
     def cut_power(self, name: str) -> None:
-        """Simulate a power failure. The node may lose the writes of the last second."""
+        """Simulate a power failure. The node loses acknowledged writes only if `durability` is not `always`."""
         self._record_fault(f"cut power of {self._running(name)}")
         self.simulation.cut_power(name)
 
@@ -377,7 +376,8 @@ class SimulatedCluster:
     def _add(self, name: str, *seeds: str) -> None:
         """Start a node for the first time."""
         if self._has_fixed_ids and not self._inspector.has_ever_started(name):  # The ID of a removed node is barred.
-            self.simulation.disks[name] = Disk(kept=SavedMembership(node=random_id(Random(name))))
+            self.simulation.disks[name] = self.simulation.empty_disk()
+            self.simulation.disks[name].kept = SavedMembership(node=random_id(Random(name)))
         self.simulation.start(name, *seeds)
 
     def _record_fault(self, what: str) -> None:
@@ -468,6 +468,7 @@ def _simulation(seed: int, shape: Shape) -> Simulation:
     )
     simulation.timing, simulation.zones = timing_of(config), dict(shape.zones)
     simulation.priorities, simulation.network.round_trips_ms = dict(shape.priorities), dict(shape.round_trips_ms)
+    simulation.durability = config.storage.durability
     simulation.buckets = tuple(rules.to_section(name) for name, rules in config.buckets.items())
     return simulation
 

@@ -66,19 +66,16 @@ def test_a_backup_that_follows_a_power_cut_waits_for_the_recovery(tmp_path):
 
 
 @pytest.mark.release
-@pytest.mark.parametrize(
-    ("durability", "code", "message"),
-    [("interval", 0, "converged after the blackout"), ("always", 1, "fewer than two survivors recovering")],
-)
-def test_a_blackout_passes_only_if_the_survivors_serve_during_a_recovery(tmp_path, durability, code, message):
+@pytest.mark.parametrize("durability", ["interval", "always"])
+def test_the_survivors_of_a_blackout_serve_while_a_node_stays_down(tmp_path, durability):
     plan = tmp_path / "plan.toml"
     plan.write_text(f'steps = 0\nblackout = true\nload.rate = 100\nnode.storage.durability = "{durability}"')
 
     command = [sys.executable, CHAOS, "--plan", plan, "--seed", "1", "--keep", tmp_path / "run"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
 
-    assert done.returncode == code, done.stderr
-    assert message in done.stdout + done.stderr
+    assert done.returncode == 0, done.stderr
+    assert "converged after the blackout" in done.stdout + done.stderr
 
 
 def test_a_disk_that_cannot_be_created_is_reported_and_the_others_are_removed(tmp_path):

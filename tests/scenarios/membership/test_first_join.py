@@ -10,8 +10,8 @@ from zdynamo.testkit import simulate
 KEYS = [f"order:{number}" for number in range(8)]
 
 
-def lone_node(partitions=4, rollback_ms=1_000):
-    sim = simulate(nodes=1, n=3, partitions=partitions)
+def lone_node(partitions=4, rollback_ms=1_000, **settings):
+    sim = simulate(nodes=1, n=3, partitions=partitions, **settings)
     sim.simulation.limits = replace(sim.simulation.limits, rollback_ms=rollback_ms, reap_interval_ms=100)
     sim.stop("a")
     sim.start("a")
@@ -196,7 +196,7 @@ def test_a_copy_from_before_the_join_decides_no_layout_once_a_stale_node_has_tol
 
 
 def test_a_full_node_that_has_recovered_from_a_power_cut_can_grow():
-    sim = lone_node()
+    sim = lone_node(durability="interval")
     sim.simulation.disks["a"].store.sync()
     sim.cut_power("a")
     sim.start("a")

@@ -15,9 +15,9 @@ from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import Child, ClusterFailed
 from zdynamo.errors import RequestError
 
-FSYNC_SECONDS = 3.0  # By default, a power cut can lose the writes of one second.
+FSYNC_SECONDS = 3.0  # Under `interval`, a power cut can lose the writes of one second.
 READY_SECONDS = 10.0  # After the survivors have marked the missing node down.
-SERVING_SECONDS = 70.0  # From the same moment. The survivors wait for the node for 60 s.
+SERVING_SECONDS = 70.0  # From the same moment. Under `interval`, the survivors wait for the node for 60 s.
 START_SECONDS = 60.0
 ORDINARY, LINEARIZABLE = BUCKETS = "blackout", "blackout-checked"
 KEYS = [f"key-{number}" for number in range(60)]  # Enough for each kind of call to meet the missing owner.
@@ -33,19 +33,25 @@ def run_blackout(cluster: ChaosCluster, db: Client, missing: str) -> None:
     for bucket in BUCKETS:
         for key, value in BEFORE.items():
             db.put(key, value, bucket=bucket)
-    time.sleep(FSYNC_SECONDS)
-
     survivors = [child for child in cluster.children if child.name != missing]
+    must_recover = node_status(survivors[0]).durability != "always"
+    if must_recover:
+        time.sleep(FSYNC_SECONDS)
+
     cluster.cut_power(cluster.names)
     cluster.impair(silent_links(cluster, [missing]))
     cluster.restore_power([child.name for child in survivors])
     cluster.wait_down(cluster.child(missing), START_SECONDS)
     time.sleep(READY_SECONDS)
-    _require_ready_during_recovery(survivors)
-    time.sleep(SERVING_SECONDS - READY_SECONDS)
+    _require_ready(survivors)
+    if must_recover:
+        _require_recovery(survivors)
+        time.sleep(SERVING_SECONDS - READY_SECONDS)
     for bucket in BUCKETS:
         _require_service(db, bucket)
-    _require_ready_during_recovery(survivors)  # Every plan has buckets with `pr`, which keep the recovery open.
+    _require_ready(survivors)
+    if must_recover:
+        _require_recovery(survivors)  # Every plan has buckets with `pr`, which keep the recovery open.
 
     cluster.restore_power([missing])
     cluster.impair([])
@@ -55,10 +61,13 @@ def run_blackout(cluster: ChaosCluster, db: Client, missing: str) -> None:
         _require_contents(db, bucket, AFTER)
 
 
-def _require_ready_during_recovery(survivors: Sequence[Child]) -> None:
+def _require_recovery(survivors: Sequence[Child]) -> None:
     # A survivor that shares no partition with the missing node recovers without it.
     if sum(node_status(child).counters.get("partitions.recovering", 0) > 0 for child in survivors) < 2:
-        raise ClusterFailed('the blackout left fewer than two survivors recovering: it needs durability = "interval"')
+        raise ClusterFailed("the blackout left fewer than two survivors recovering")
+
+
+def _require_ready(survivors: Sequence[Child]) -> None:
     for child in survivors:
         with closing(HTTPConnection(child.http.removeprefix("http://"), timeout=READY_SECONDS)) as connection:
             connection.request("GET", "/readyz")

@@ -132,7 +132,7 @@ def _supervise_salvage(cluster: ChaosCluster, child: Child, earlier_salvages: in
 class PowerCut(Fault):
     """Cuts the power of a zone or of the whole cluster. The nodes fall silent and lose their unsynced writes.
 
-    A cut of the whole cluster loses acknowledged writes, unless `storage.durability` is "always".
+    A cut of the whole cluster loses acknowledged writes if `storage.durability` is not "always".
     """
 
     needs: ClassVar[Facility | None] = "machines"

@@ -32,7 +32,6 @@ class GuestCluster:
         self.guests = [Guest(number, self.image, logs) for number in (1, 2, 3)]
         self.addresses = [guest.address for guest in self.guests]
         self.recorder = Recorder()
-        self.shared_cuts: list[FaultRecord] = []  # The power cuts of several machines.
 
     def deploy(self) -> None:
         """Start and verify the nodes, and export a token for this process's clients."""
@@ -51,8 +50,6 @@ class GuestCluster:
         cut_power(guests)
         fault.ended_ms = int(self.recorder.now_ms())
         self.recorder.add(fault)
-        if len(guests) > 1:
-            self.shared_cuts.append(fault)
 
     def restore_power(self, guests: Sequence[Guest], *kernel_options: str) -> None:
         on_each(guests, lambda guest: guest.boot(*kernel_options))

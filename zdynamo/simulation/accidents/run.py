@@ -6,6 +6,7 @@ Finally, a node with an old layout misplaces the keys of a grouped bucket, and m
 """
 
 from functools import partial
+from random import Random
 
 from msgspec.structs import replace
 
@@ -19,7 +20,7 @@ from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import format_trace
-from zdynamo.simulation.disk import Disk, SimulatedStore
+from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.faults.members import CANCELLED_JOIN, cancel_join
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.workload import BUCKETS
@@ -48,6 +49,7 @@ class AccidentRun(ProductionRun):
         simulation.partitions = enough_partitions(4, nodes=len(self._names) + 2)
         simulation.limits = replace(simulation.limits, reap_interval_ms=self._random.choice((300, 1_000)))
         simulation.timing = replace(simulation.timing, heartbeat_ms=400, ping_ms=1_000)
+        simulation.durability = Random(f"durability of {plan.seed}").choice(("always", "interval"))
         simulation.make_disk = self._make_disk
         buckets = {each.name if isinstance(each, Bucket) else each.settings.name: each for each in (*BUCKETS, GROUPED)}
         if self._toss_coin():
@@ -88,7 +90,8 @@ class AccidentRun(ProductionRun):
         disks = {name: self.simulation.disks[name] for name in victims}
         self.simulation.network.heal()
         if self._toss_coin():  # The mounts fail after a blackout.
-            self._workload.before_power_cut(emptied=set(victims))
+            if self.simulation.durability == "interval":
+                self._workload.before_power_cut(emptied=set(victims))
             for name in survivors:
                 self.simulation.cut_power(name)
                 self._restart(name, self.simulation.disks[name], fault="power-cut")
@@ -207,9 +210,9 @@ class AccidentRun(ProductionRun):
                 )
 
     def _make_disk(self, name: str) -> Disk:
-        store = SimulatedStore(f"made at {self.simulation.time_ms}")
-        store.watch = partial(self._workload.on_commit, name)
-        return Disk(store)
+        disk = self.simulation.empty_disk()
+        disk.store.watch = partial(self._workload.on_commit, name)
+        return disk
 
     def _toss_coin(self) -> bool:
         return self._random.random() < 0.5

@@ -1,4 +1,4 @@
-"""Faults that target the votes of linearizable buckets."""
+"""Faults that target fsynced state: the votes of linearizable buckets, and all writes under `always`."""
 
 from collections.abc import Callable
 from functools import partial
@@ -111,10 +111,11 @@ def _filter_frames(faults: FaultSchedule, delay_ms: FrameFilter) -> Callable[[],
     return partial(faults.simulation.frame_filters.remove, delay_ms)
 
 
+# Ordinary writes survive these only if `storage.durability` is `always`.
+BLACKOUTS: dict[str, FaultKind] = {"blackout": _blackout, STALLED_BLACKOUT: _stalled_blackout}
 VOTE_KINDS: dict[str, FaultKind] = {
     "stall-accept": _stall_accepts,
     "vote-and-lose-disk": _lose_disk_after_vote,
-    "blackout": _blackout,
-    STALLED_BLACKOUT: _stalled_blackout,
+    **BLACKOUTS,
     LOST_MAJORITY: _lose_majority,
 }
