@@ -1,6 +1,8 @@
 """Run the conversions of docs/guide/loading.md on the samples in `exports`, and read the loaded values."""
 
+import csv
 import gzip
+import io
 import json
 import os
 import re
@@ -111,20 +113,59 @@ def test_the_example_lines_load_without_a_warning(address):
     assert values_in("default", address)[b"\xff\x01"] == b"\xff\x00"
 
 
-def test_a_spreadsheets_csv_is_read_like_a_clean_file():
-    converted = convert("from_csv.py /dev/stdin --key id", "\ufeff\r\nid; total;\r\n\r\n7; 1,50;\r\n;\r\n".encode())
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_spreadsheets_csv_is_read_like_a_clean_file(encoding):
+    saved = "\ufeff\r\nid; total;\r\n\r\n \r\n7; 1,50;\r\n;\r\n".encode(encoding)
+
+    converted = convert("from_csv.py /dev/stdin --key id --spaces strip --fillers skip", saved)
 
     assert converted.stdout == b'{"key": "7", "value": {"id": "7", "total": "1,50"}}\n'
 
 
 @pytest.mark.parametrize(
+    ("flags", "text"),
+    [
+        ("", 'id,"city, country; region",code\n1,Oslo,  07 \n'),
+        ("", 'note\nfirst\n" "\n \n"a,b"\n'),
+        ("", 'a,b\r\n"x\r\n\r\n1,y\r","say ""\\N"""\r\n\0\x0b\u2028,\ufeff'),
+        ("", ",a\n0,x\n"),
+        ("", f"a,b\n1,{'x' * 200_000}\n"),
+        ("--key id", "id,a;b\n1,2;3\n"),
+        ("--delimiter ,", "note\na;b\n"),
+        ("--fillers keep", "word,plural\nword,plural\n,\nTotal,\n"),
+        ("--spaces keep", "a, b\n1, 2\n"),
+    ],
+    ids=lambda value: repr(value[:20]),
+)
+def test_every_cell_of_valid_csv_is_kept(flags, text):
+    converted = convert(f"from_csv.py /dev/stdin {flags}", text.encode())
+
+    limit = csv.field_size_limit(2**20)
+    expected = list(csv.DictReader(io.StringIO(text, newline="")))
+    csv.field_size_limit(limit)
+    assert [json.loads(line)["value"] for line in converted.stdout.splitlines()] == expected
+
+
+@pytest.mark.parametrize(
     ("command", "data", "cause"),
     [
-        ("from_csv.py /dev/stdin --key id", b"Users\n" + USERS, "no column 'id'"),
+        ("from_csv.py /dev/stdin --key id", b"Users\n" + USERS, "line 1 is a title"),
+        ("from_csv.py /dev/stdin", b"Users\n" + USERS, "line 1 is a title"),
+        ("from_csv.py /dev/stdin", b"Users\nid;name\n1;Ann\n", "line 1 is a title"),
+        ("from_csv.py /dev/stdin", b"Users,\nid,name\n1,Ann\n", "line 1 is a title"),
+        ("from_csv.py /dev/stdin", b"a,b;c\n1,2;3\n", "ambiguous delimiter, ',' or ';'"),
+        ("from_csv.py /dev/stdin --columns a,b", b"1;2,5\n", "ambiguous delimiter"),
+        ("from_csv.py /dev/stdin", b"a,a\n1,2\n", "line 1 has repeated names"),
+        ("from_csv.py /dev/stdin", b"a, b\n1, 2\n", "--spaces"),
+        ("from_csv.py /dev/stdin --key a", b"a,b\n 1,2\n", "line 2 has spaces around its key"),
+        ("from_csv.py /dev/stdin", b"a,b\n1,2\na,b\n", "line 3 repeats the header"),
+        ("from_csv.py /dev/stdin", b"a,b\n,\n", "line 2 has only empty cells"),
+        ("from_csv.py /dev/stdin --key id", USERS + b"Total,,1220,\n", "line 6 may be a total"),
+        ("from_csv.py /dev/stdin", "a,b\n1,2\n".encode("utf-16-le"), "--encoding"),
         ("from_csv.py /dev/stdin --key id", USERS + b"9,Eve,0,\n", "line 6: the key '9'"),
         ("from_csv.py /dev/stdin --key id", USERS + b"10,Eve\n", "line 6 has 2 cells"),
         ("from_csv.py /dev/stdin --key id", USERS.decode().encode("cp1252"), "--encoding"),
-        ("from_csv.py /dev/stdin --key id --key name", USERS + b"Total,,1220,\n", "line 6 has an empty cell"),
+        ("from_csv.py /dev/stdin --key id --key name", USERS + b"Sum,,1220,\n", "line 6 has an empty cell"),
         ("from_csv.py /dev/stdin", b"", "empty"),
         ("from_csv.py /dev/stdin", b"id,,\n1,a,b\n", "line 2 has a value in a column without a name"),
         ("from_csv.py /dev/stdin --key id", b"1,tea\n2,milk\n", "pass --columns"),
@@ -216,22 +257,10 @@ def test_an_export_without_a_header_and_with_escapes_keeps_every_row(data, names
     assert converted.stderr == b""
 
 
-@pytest.mark.parametrize(
-    ("flags", "data", "warning"),
-    [
-        ("", b"1,tea\n2,milk\n", "line 1: used ['1', 'tea'] as the header"),
-        ("--key a", b"a,b\n1,2\na,b\n", "line 3: skipped a row that repeats"),
-        ("--key a", b"a,b\n,\n1,2\n,\n", "line 2 and 1 more: skipped a row whose cells are all empty"),
-        ("--key a", b'a,b\n1,"x\n2,y"\n', "line 2: a cell spans lines"),
-        ("--key a", b"a,b\n1,\\N\n", "line 2: backslashes were kept"),
-        ("--columns a,b", b"1;2,5\n", "line 1: split the cells at ','; if ';'"),
-        ("--columns a,b --escape", b'1\t"tea"\n', "line 1: quotes were kept"),
-    ],
-)
-def test_a_row_that_is_skipped_or_may_be_misread_is_reported(flags, data, warning):
-    converted = convert(f"from_csv.py /dev/stdin {flags}", data)
+def test_a_header_that_no_key_confirms_is_reported():
+    converted = convert("from_csv.py /dev/stdin", b"1,tea\n2,milk\n")
 
-    assert converted.returncode == 0 and converted.stderr.decode().startswith(warning)
+    assert converted.returncode == 0 and converted.stderr.startswith(b"line 1: used ['1', 'tea'] as the header")
 
 
 def test_unused_columns_of_a_spreadsheet_are_ignored():
