@@ -1,1 +1,0 @@
-"""The name of `zdynamo.simulation` in 0.1."""
