@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from zdynamo.compat.membership_file import encode_membership
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.devtools.local_plan import Saved, plan_nodes
+from zdynamo.formats.membership_file import encode_membership
 from zdynamo.protocol.cluster import Addresses, MemberRecord
 
 PORT = 7400

@@ -6,8 +6,8 @@ from contextlib import closing, suppress
 import msgspec
 import pytest
 
-from zdynamo.compat.membership_file import decode_membership, encode_membership
 from zdynamo.errors import ConfigError
+from zdynamo.formats.membership_file import decode_membership, encode_membership
 from zdynamo.protocol.levels import FeatureLevel
 from zdynamo.testkit import Shape, SimulatedCluster
 

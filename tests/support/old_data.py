@@ -11,9 +11,9 @@ from harness.sample_data import DELETED, NAMES, REAPED, address, read_all, read_
 
 from zdynamo import Client
 from zdynamo.client.api import operations
-from zdynamo.compat.membership_file import decode_membership
 from zdynamo.config.loading import load
 from zdynamo.core.replica.startup_check import trust
+from zdynamo.formats.membership_file import decode_membership
 from zdynamo.server.server import Server
 from zdynamo.storage.rocksdb import RocksStore
 from zdynamo.testkit.cluster import Logging

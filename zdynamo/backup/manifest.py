@@ -18,10 +18,10 @@ from pathlib import Path
 import msgspec
 from msgspec import Struct
 
-from zdynamo.compat.formats import BACKUP_FORMATS, FormatHeader
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import BackupError, StoreDamaged
+from zdynamo.formats.header import BACKUP_FORMATS, FormatHeader
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.protocol.linearizable import TERM_MAX
 from zdynamo.storage.verify import verify_checkpoint

@@ -129,7 +129,7 @@ def _describe_absent(record: MemberRecord, *, is_rebuilt: bool) -> str:
 
 def _read_membership(path: Path) -> tuple[NodeId, tuple[MemberRecord, ...]]:
     """Return the ID of a directory's node, and the member records that it has saved."""
-    from zdynamo.compat.membership_file import decode_membership
+    from zdynamo.formats.membership_file import decode_membership
 
     try:
         _, state = decode_membership(path.read_bytes(), path.parent)

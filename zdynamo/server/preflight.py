@@ -4,11 +4,11 @@ import os
 from pathlib import Path
 from random import Random
 
-from zdynamo.compat.membership_file import decode_membership
 from zdynamo.config.options import Config
 from zdynamo.core.membership.events import StopNode
 from zdynamo.core.membership.membership import Membership
 from zdynamo.errors import ConfigError
+from zdynamo.formats.membership_file import decode_membership
 from zdynamo.server.clock import now
 from zdynamo.server.data_directory import MEMBERSHIP, read_file
 from zdynamo.server.net.sockets import local_ip_address

@@ -5,11 +5,8 @@ the store. Both steps can be repeated, and the caller saves the new level afterw
 therefore continues.
 """
 
-from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from itertools import islice
 
-from zdynamo.admin.rpc import send_request
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import decode_stored
@@ -17,40 +14,9 @@ from zdynamo.core.replica.partitions import Partitions
 from zdynamo.core.replica.time_queue import TimeQueue
 from zdynamo.core.replica.tombstones import COUNT_KEY, DELETED, EXPIRING, deleted_at_ms
 from zdynamo.core.store import OWN_KEYS, Store
-from zdynamo.errors import ConfigError, Malformed, Unreachable
-from zdynamo.protocol.client import DescribeCluster, Topology
-from zdynamo.protocol.cluster import MemberRecord
-from zdynamo.protocol.levels import FeatureLevel, old_cluster
-from zdynamo.security.tokens import Credential
 
-TIMEOUT_MS = 2_000  # A member that has not responded by then is assumed to be stopped.
-THREADS_MAX = 32
 BY_KEY = OWN_KEYS + b"dead"  # The tombstone index below level 3: this prefix and a storage key, with the due time.
 BATCH_ENTRIES = 1_000
-
-
-def require_old_members_stopped(saved: SavedMembership, credentials: tuple[Credential, ...]) -> None:
-    """Raise ConfigError if another member runs at a level that this release does not support.
-
-    Otherwise this node would raise the level of those members that can follow, and cut off the others.
-    """
-    others = [record for record in saved.records if record.id != saved.node and record.status != "removed"]
-    with ThreadPoolExecutor(THREADS_MAX) as threads:
-        problems = threads.map(partial(_problem_of, saved.cluster, credentials), others)
-    for member, problem in zip(others, problems, strict=True):
-        if problem:
-            raise ConfigError(f"member {member.name!r} is running at {member.addresses.client}, but {problem}")
-
-
-def _problem_of(cluster: str, credentials: tuple[Credential, ...], member: MemberRecord) -> str:
-    address = member.addresses.client
-    try:
-        response = send_request(address, partial(DescribeCluster, cluster=cluster), TIMEOUT_MS, credentials)
-    except Unreachable:
-        return ""
-    except Malformed:  # The topology of release 0.1 has another shape.
-        return old_cluster(FeatureLevel())
-    return old_cluster(response.level) if isinstance(response, Topology) else ""
 
 
 def share_losses(store: Store, saved: SavedMembership) -> None:

@@ -12,10 +12,10 @@ from typing import Any
 import xxhash
 from msgspec import Struct, msgpack
 
-from zdynamo.compat.ring_v1 import assign_owners
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.ring.layout import build_layout, first_layout
 from zdynamo.core.store import OWN_KEYS, Store
+from zdynamo.formats.ring_v1 import assign_owners
 from zdynamo.protocol.cluster import Constants, Layout, LayoutMember, MemberRecord, NodeId
 
 LAYOUT_KEY = OWN_KEYS + b"layout"

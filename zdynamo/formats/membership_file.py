@@ -11,11 +11,11 @@ from msgspec import Struct
 from xxhash import xxh3_64_hexdigest
 
 from zdynamo import __version__
-from zdynamo.compat.directory_v1 import MembershipV1
-from zdynamo.compat.formats import DIRECTORY_FORMATS, FormatHeader
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import ConfigError
+from zdynamo.formats.directory_v1 import MembershipV1
+from zdynamo.formats.header import DIRECTORY_FORMATS, FormatHeader
 from zdynamo.protocol.levels import OLDEST_LEVEL
 
 

@@ -1,1 +1,0 @@
-"""Shims and migrations that keep the interfaces and data of earlier releases working."""

@@ -1,0 +1,1 @@
+"""Readers and migrations of the formats in which releases have stored data."""
