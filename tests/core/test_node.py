@@ -39,16 +39,7 @@ from zdynamo.protocol.background import (
     RoundsResponse,
     SwapRecords,
 )
-from zdynamo.protocol.client import (
-    NOT_JOINED,
-    OWN_QUERY,
-    DataRequest,
-    DescribeCluster,
-    DescribeNode,
-    NodeDescription,
-    Refused,
-    Topology,
-)
+from zdynamo.protocol.client import DataRequest, DescribeCluster, DescribeNode, NodeDescription, Refused, Topology
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import (
@@ -71,6 +62,7 @@ from zdynamo.protocol.peer import (
     SurveyReplica,
     Table,
 )
+from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.storage.memory import MemoryStore
 
@@ -304,7 +296,12 @@ def test_every_peer_message_and_client_request_has_a_handler() -> None:
 
 
 @pytest.mark.parametrize(
-    ("had_data", "requester", "reason"), [(False, b"o", NOT_JOINED), (False, b"m", OWN_QUERY), (True, b"o", STARTING)]
+    ("had_data", "requester", "reason"),
+    [
+        (False, b"o", RefusalCause.NOT_JOINED.reason()),
+        (False, b"m", RefusalCause.OWN_QUERY.reason()),
+        (True, b"o", STARTING),
+    ],
 )
 def test_before_its_first_view_only_a_node_without_data_reports_that_it_has_not_joined(had_data, requester, reason):
     now = Now(0, 0)

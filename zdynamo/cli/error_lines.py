@@ -21,7 +21,6 @@ NUMBER_ERRORS = {  # By the type of pydantic's error.
     "greater_than_equal": "{} is not in the range x>={ge}",
     "less_than_equal": "{} is not in the range x<={le}",
 }
-NO_NODE_RUNNING = "check that a node is running"  # Ends the client's error if no other cause is known.
 NO_ROCKSDB = (
     "storing data on disk needs the package rocksdict, which supports Python 3.11 to 3.14: "
     "install zdynamo[rocksdb] with one of those versions, or start nodes with --memory"
@@ -44,7 +43,7 @@ def describe_error(error: Exception, arguments: list[str]) -> tuple[str, int]:
         return _format_usage_error(error, arguments), int(getattr(error, "exit_code", FAILED))
     if isinstance(error, QuorumNotMet):
         return one_line(error), QUORUM_NOT_MET
-    if isinstance(error, Unreachable) and str(error).endswith(NO_NODE_RUNNING):
+    if isinstance(error, Unreachable) and error._is_unexplained:
         return f"{one_line(error)}, or pass its address with --node or ZDYNAMO_NODES", FAILED
     if isinstance(error, ZdynamoError):
         return one_line(error), USAGE if isinstance(error, WrongUsage) else FAILED

@@ -5,7 +5,8 @@ from client.engine.test_core import CLIENT, GET, PUT, A, B, C, D, call, core_tha
 
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connected, Disconnected, Send, Tick
-from zdynamo.protocol.client import OTHER_CLUSTER, Absent, DescribeCluster, Done, Put, Refused
+from zdynamo.protocol.client import Absent, DescribeCluster, Done, Put, Refused
+from zdynamo.protocol.refusals import RefusalCause
 
 MEMBERS = {"one": (A, B), "restored": (A, B), "unrelated": (C, D)}
 STARTING = "starting"
@@ -15,7 +16,7 @@ def respond(cluster, request):
     if cluster == STARTING:
         return Refused(request.request, "this node is starting", retry=True)
     if request.cluster not in ("", cluster):
-        return Refused(request.request, OTHER_CLUSTER + cluster)
+        return Refused(request.request, RefusalCause.OTHER_CLUSTER.reason(cluster))
     if isinstance(request, DescribeCluster):
         return topology(request.request, *MEMBERS[cluster], cluster=cluster)
     return Done(request.request, b"") if isinstance(request, Put) else Absent(request.request, b"")
@@ -105,7 +106,11 @@ def test_a_call_that_was_retried_while_the_nodes_started_follows_a_restore(core)
 def test_a_call_that_reaches_only_a_copy_of_its_cluster_fails_with_a_retryable_refusal(core):
     outcome, _ = run_call(core, {0: {B: "restored"}})
 
-    assert (outcome.reason, outcome.retry, core.topology.cluster) == (OTHER_CLUSTER + "restored", True, "one")
+    assert (outcome.reason, outcome.retry, core.topology.cluster) == (
+        RefusalCause.OTHER_CLUSTER.reason("restored"),
+        True,
+        "one",
+    )
 
 
 @pytest.mark.parametrize("other", ["restored", "unrelated"])
@@ -126,7 +131,7 @@ def test_a_call_waits_for_its_own_cluster_if_another_one_has_taken_the_address_o
 def test_a_call_that_can_reach_only_an_unrelated_cluster_fails_finally_after_one_retry(core, clusters, only_at):
     outcome, duration_ms = run_call(core, {0: clusters}, only_at=only_at)
 
-    assert (outcome.reason, outcome.retry, duration_ms) == (OTHER_CLUSTER + "unrelated", False, 10)
+    assert (outcome.reason, outcome.retry, duration_ms) == (RefusalCause.OTHER_CLUSTER.reason("unrelated"), False, 10)
 
 
 def test_a_client_follows_a_restore_after_an_unrelated_cluster_has_used_the_addresses(core):
@@ -141,7 +146,7 @@ def test_a_client_follows_a_restore_after_an_unrelated_cluster_has_used_the_addr
 def test_a_client_with_a_pinned_cluster_fails_finally_if_it_reaches_only_another_one(clusters):
     outcome, duration_ms = run_call(ClientCore([A, B], client=CLIENT, cluster="one"), {0: clusters})
 
-    assert (outcome.reason, outcome.retry, duration_ms) == (OTHER_CLUSTER + "restored", False, 10)
+    assert (outcome.reason, outcome.retry, duration_ms) == (RefusalCause.OTHER_CLUSTER.reason("restored"), False, 10)
 
 
 @pytest.mark.parametrize("other", ["restored", "unrelated"])

@@ -7,10 +7,11 @@ from support.nodes import LoneNode, layout_changing, layout_of, request_id, resp
 from zdynamo.core.admin.bucket_changes import CHANGES_MAX
 from zdynamo.core.events import Tick, ToRouter
 from zdynamo.core.ring.layout import amended
-from zdynamo.protocol.client import LATE, WRITE_WAIT_MS_MAX, ChangeBucket, OutcomeUnknown, Overloaded
+from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, ChangeBucket, OutcomeUnknown, Overloaded
 from zdynamo.protocol.cluster import Bucket, BucketDrop, ClusterBucket
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import BucketStatusRequest, BucketStatusResponse
+from zdynamo.protocol.refusals import RefusalCause
 
 CARTS = ClusterBucket(Bucket("carts"), revision=2)
 DROPS = (BucketDrop("old", 2),)
@@ -40,7 +41,7 @@ def test_a_proposed_change_keeps_the_drops_and_has_an_unknown_outcome_without_a_
 @pytest.mark.parametrize(
     ("change", "down", "waited_ms", "reason", "retry"),
     [
-        (SET, "", WRITE_WAIT_MS_MAX, LATE, True),
+        (SET, "", WRITE_WAIT_MS_MAX, RefusalCause.LATE.reason(), True),
         (replace(SET, revision=1), "", 0, "another request changed bucket 'carts'", False),
         (replace(SET, revision=3), "", 0, "this node has outdated settings", True),
         (SET, "bc", 0, "a majority of the owners must be up to change a bucket; down: b, c", True),

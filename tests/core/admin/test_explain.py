@@ -9,9 +9,10 @@ from zdynamo.core.records.record import Record, Sibling, VersionVector, digest_o
 from zdynamo.core.ring.ring import Ring
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, partition_of_storage_key
-from zdynamo.protocol.client import LATE, Explain, Explained, Overloaded, Refused, ReplicaState, SiblingState
+from zdynamo.protocol.client import Explain, Explained, Overloaded, Refused, ReplicaState, SiblingState
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused, StoreReplica
+from zdynamo.protocol.refusals import RefusalCause
 
 RULES = Bucket("default", 2, 2)
 VALUE = Sibling((7, 1, 3), WALL_MS << 16 | 5, WALL_MS + 10, False, "text", b"secret", request_id(8))
@@ -249,7 +250,7 @@ def test_an_overloaded_node_sheds_explain_requests() -> None:
 def test_a_request_queued_past_its_deadline_is_rejected_as_retryable() -> None:
     late = responses(LoneNode().submit(explain(), waited_ms=1000))
 
-    assert late == [Refused(request_id(1), LATE, retry=True)]
+    assert late == [Refused(request_id(1), RefusalCause.LATE.reason(), retry=True)]
 
 
 def test_an_invalid_key_is_not_inspected() -> None:

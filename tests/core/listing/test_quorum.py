@@ -15,9 +15,10 @@ from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, range_of, reque
 from zdynamo.core.records.record import digest_of
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, storage_key
-from zdynamo.protocol.client import LATE, ClientAnswer, KeysListed, ListKeys, Overloaded, QuorumNotMet, Refused
+from zdynamo.protocol.client import ClientAnswer, KeysListed, ListKeys, Overloaded, QuorumNotMet, Refused
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import FetchReplica, ListReplica, ReplicaFetched, ReplicaListed, ReplicaRefused, StoreReplica
+from zdynamo.protocol.refusals import RefusalCause
 
 PARTITION = 5
 
@@ -612,7 +613,7 @@ def test_a_list_whose_differing_keys_are_not_read_by_its_deadline_ends_once() ->
 def test_a_request_queued_past_its_deadline_is_rejected_as_retryable() -> None:
     late = responses(LoneNode().submit(list_keys(), waited_ms=1000))
 
-    assert late == [Refused(request_id(1), LATE, retry=True)]
+    assert late == [Refused(request_id(1), RefusalCause.LATE.reason(), retry=True)]
 
 
 REFUSALS = [

@@ -5,7 +5,7 @@ import pytest
 from zdynamo import errors
 from zdynamo.core.coordinator.plain_writes import NEARLY_FULL
 from zdynamo.core.linearizable.proposer import NO_SPACE, NOT_VOTING
-from zdynamo.protocol.client import NOT_LINEARIZABLE
+from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.redis.database.failures import failure_of
 
 
@@ -36,7 +36,7 @@ def test_only_a_write_that_may_be_applied_is_unknown(error: errors.RequestError,
 @pytest.mark.parametrize(
     ("error", "is_refusal"),
     [
-        (errors.Refused(NOT_LINEARIZABLE.format("'redis0'")), True),
+        (errors.Refused(RefusalCause.NOT_LINEARIZABLE.reason("'redis0'")), True),
         (errors.Refused("the key has 5000 bytes"), True),
         (errors.Refused(NOT_VOTING, retry=True), False),
         (errors.Refused(NO_SPACE, retry=True), False),

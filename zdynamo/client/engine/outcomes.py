@@ -8,6 +8,7 @@ from zdynamo import errors
 from zdynamo.plurals import counted
 from zdynamo.protocol import client as messages
 from zdynamo.protocol.linearizable import version_in
+from zdynamo.protocol.refusals import RefusalCause
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
 CLOSED = "the client is closed; a write in flight may or may not have been stored"
@@ -69,7 +70,7 @@ Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent |
 def is_unavailable(outcome: Outcome | None) -> bool:
     """Return True if the cluster could not serve a valid request, for another reason than load shedding."""
     if isinstance(outcome, messages.Refused):
-        return outcome.retry and outcome.reason != messages.LATE
+        return outcome.retry and outcome.cause is not RefusalCause.LATE
     return isinstance(outcome, DeadlinePassed | NoNodeReached | messages.QuorumNotMet | messages.OutcomeUnknown)
 
 
@@ -124,9 +125,10 @@ def fail(outcome: Outcome) -> NoReturn:
             raise _deadline_error(outcome)
         case NoNodeReached(addresses=addresses, problem=problem):
             places = ", ".join(address.removeprefix("tcp://") for address in addresses)
-            raise errors.Unreachable(
-                f"no node could be reached at {places}: {problem or 'check that a node is running'}"
-            )
+            advice = problem or "check that a node is running"
+            unreachable = errors.Unreachable(f"no node could be reached at {places}: {advice}")
+            unreachable._is_unexplained = not problem
+            raise unreachable
         case IoFailed(cause=cause, may_be_applied=True):
             raise errors.OutcomeUnknown(needed=1, got=0, reason=f"{IO_ERROR.format(cause)}: read before retrying")
         case IoFailed(cause=cause):

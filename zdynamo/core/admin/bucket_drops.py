@@ -22,18 +22,11 @@ from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.tombstone_gc.participant import BACKED_UP, RECOVERING
 from zdynamo.core.tombstone_gc.purge import Purge
-from zdynamo.protocol.client import (
-    LATE,
-    WRITE_WAIT_MS_MAX,
-    DropBucket,
-    DropProgress,
-    OutcomeUnknown,
-    Overloaded,
-    Refused,
-)
+from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, DropBucket, DropProgress, OutcomeUnknown, Overloaded, Refused
 from zdynamo.protocol.cluster import DROPS_MAX, BucketDrop, NodeId
 from zdynamo.protocol.internal import AmendLayout
 from zdynamo.protocol.layouts import DropStatusRequest, DropStatusResponse
+from zdynamo.protocol.refusals import RefusalCause
 
 REQUESTS_MAX = 64  # Requests in progress. Further ones are shed.
 POLL_MS = 100  # The interval between queries to the members.
@@ -69,7 +62,7 @@ class BucketDrops(Service):
 
     def on_drop(self, client: bytes, request: DropBucket, due_ms: int) -> list[Effect]:
         if request.deadline_ms - (due_ms - self._step.now_ms) >= WRITE_WAIT_MS_MAX:  # Its client may have given up.
-            return [Reply(client, Refused(request.request, LATE, retry=True))]
+            return [Reply(client, Refused(request.request, RefusalCause.LATE.reason(), retry=True))]
         if waiting := self._waiting.get(request.request):
             waiting.client, waiting.due_ms = client, due_ms
         elif len(self._waiting) >= REQUESTS_MAX:

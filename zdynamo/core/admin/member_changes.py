@@ -15,6 +15,7 @@ from zdynamo.protocol.client import ChangeMember, ConversionStarted, ConvertPlac
 from zdynamo.protocol.cluster import MemberStatus, MemberView, NodeId, Owners
 from zdynamo.protocol.internal import AmendLayout, View
 from zdynamo.protocol.layouts import MemberStatusChange
+from zdynamo.protocol.refusals import RefusalCause
 
 STATUS: dict[str, MemberStatus] = {"join": "member", "leave": "leaving", "remove": "removed"}
 
@@ -58,14 +59,15 @@ def refusal_reason(requests: Sequence[ChangeMember], cluster: View | Topology) -
     changed = [members[node] for node in nodes]
     down = next((member.record.name for member in changed if member.state in UNAVAILABLE), None)
     if request.wish == "join":
-        return f"{down} is down: start it" if down else ""
+        return RefusalCause.MEMBER_DOWN.reason(down) if down else ""
     others = [id for id, each in members.items() if each.record.status == "member" and id not in nodes]
     if not others:
         return f"no member other than {_names(changed)} owns data: add another node first"
     if request.wish == "remove":
         return _removal_refusal_reason(changed, cluster, accept_data_loss=request.accept_data_loss)
     if down:
-        return f"{down} is down: start it so that it can hand off its data, or remove it (zdynamo remove {down})"
+        reason = RefusalCause.MEMBER_DOWN.reason(down)
+        return f"{reason} so that it can hand off its data, or remove it (zdynamo remove {down})"
     layout, replicas = cluster.layout, cluster.constants.n
     if len(others) < (minimum := owners_min(layout)):
         return f"linearizable buckets need {minimum} owners, and only {len(others)} would remain: add a node first"

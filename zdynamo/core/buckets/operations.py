@@ -4,19 +4,9 @@ import shlex
 
 from zdynamo.core.buckets.catalog import BucketKind, Buckets
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import (
-    NOT_LINEARIZABLE,
-    DataRequest,
-    Delete,
-    Get,
-    Modify,
-    Mutate,
-    Put,
-    Refused,
-    Touch,
-    WrongType,
-)
+from zdynamo.protocol.client import DataRequest, Delete, Get, Modify, Mutate, Put, Refused, Touch, WrongType
 from zdynamo.protocol.cluster import DATA_TYPES
+from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.protocol.request_types import REQUEST_TYPES
 
 ACCEPTED: dict[str, set[type]] = {
@@ -51,7 +41,8 @@ def _kind_error(message: DataRequest, kind: BucketKind, buckets: Buckets) -> str
     name = message.bucket
     if type(message) is Mutate:
         advice = f"; to add to a counter, use {UPDATED_WITH[kind]}" if kind == "counter" else ""
-        return NOT_LINEARIZABLE.format(repr(name)) + _remedy(name, "--consistency linearizable", buckets) + advice
+        remedy = _remedy(name, "--consistency linearizable", buckets)
+        return RefusalCause.NOT_LINEARIZABLE.reason(repr(name)) + remedy + advice
     if type(message) is Modify and kind not in DATA_TYPES:
         return f"bucket {name!r} is not a {message.kind} bucket" + _remedy(name, f"--conflict {message.kind}", buckets)
     return f"bucket {name!r} is a {kind} bucket: change its keys with {UPDATED_WITH[kind]}"

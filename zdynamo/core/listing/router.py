@@ -13,9 +13,10 @@ from zdynamo.core.listing.registers import RegisterListings
 from zdynamo.core.listing.survey import Surveys
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import PREFIX_BYTES, partition_of
-from zdynamo.protocol.client import GROUP, NOT_GROUPED, ListKeys, Refused, SurveyKeys
+from zdynamo.protocol.client import GROUP, ListKeys, Refused, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused, ReplicaSurveyed, SurveyReplica
+from zdynamo.protocol.refusals import RefusalCause
 
 
 class ListingRouter(Service):
@@ -47,7 +48,7 @@ class ListingRouter(Service):
             bucket = request.bucket.encode()
             if bucket not in self._placement.grouped:
                 self._counters["requests.refused"] += 1
-                return [Reply(client, Refused(request.request, f"bucket {request.bucket!r} {NOT_GROUPED}"))]
+                return [Reply(client, Refused(request.request, RefusalCause.NOT_GROUPED.reason(repr(request.bucket))))]
             partition = partition_of(bucket, request.prefix, self._placement.partitions, self._placement.grouped)
             request = replace(request, partition=partition)
         return listings.begin(client, request, due_ms)

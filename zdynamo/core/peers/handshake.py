@@ -15,10 +15,11 @@ from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId, is_replaced
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import Frame, Hello, IndirectPing, IndirectPong, PeerMessage, Ping, Pong, Refusal, Table
+from zdynamo.protocol.refusals import RefusalCause
 
 HELLO_INTERVAL_MS = 100  # Minimum interval between repeated Hellos to one peer.
 REFUSAL_INTERVAL_MS = 5_000  # Minimum interval between refusals, and their log events, for one sender.
-FENCED = "the node was removed from the cluster or replaced"
+FENCED = RefusalCause.FENCED.reason()
 CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
 HANDSHAKES_MAX = 4096  # Beyond this many peers, Hellos from non-members are ignored.
 REFUSED_MAX = 256  # Refused senders remembered for rate limiting. The oldest are forgotten first.

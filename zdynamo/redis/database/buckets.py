@@ -2,13 +2,14 @@
 
 import asyncio
 
+from zdynamo import errors
 from zdynamo.client.api.buckets.settings import BucketInfo, buckets_of
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.errors import Refused
-from zdynamo.protocol.client import NOT_EMPTY, BucketChanged, ChangeBucket, Topology
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, Refused, Topology
 from zdynamo.protocol.cluster import REDIS_BUCKETS
+from zdynamo.protocol.refusals import RefusalCause
 
 BUCKETS = REDIS_BUCKETS
 DATABASES = len(BUCKETS) - 1
@@ -16,7 +17,7 @@ META_BUCKET = BUCKETS[-1]  # Stores scripts.
 CREATION_MS = 10_000
 
 
-class BucketConflict(Refused):
+class BucketConflict(errors.Refused):
     """An eventually consistent bucket has a name that the gateway needs. Retrying does not help."""
 
 
@@ -66,12 +67,10 @@ async def create_buckets(client: LoopClient, *, deadline_ms: int = CREATION_MS) 
     node = creating_node(topology)
     outcomes = await asyncio.gather(*(client.ask(each, deadline_ms, at=node) for each in requests))
     for request, outcome in zip(requests, outcomes, strict=True):
-        try:
-            answer_of(outcome, BucketChanged)
-        except Refused as refusal:
-            if NOT_EMPTY not in str(refusal):
-                raise
+        if isinstance(outcome, Refused) and outcome.cause is RefusalCause.NOT_EMPTY:
             conflicts.add(request.bucket)
+        else:
+            answer_of(outcome, BucketChanged)
     if conflicts:
         raise BucketConflict(
             f"the Redis gateway cannot use {', '.join(sorted(conflicts))}, because eventually consistent buckets have "

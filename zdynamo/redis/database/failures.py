@@ -1,20 +1,17 @@
 """Converts failed requests to Redis errors. Every code except UNKNOWN guarantees that nothing was written."""
 
 import asyncio
-import re
 from functools import lru_cache
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
-from zdynamo.protocol.client import DISK_FULL, NOT_LINEARIZABLE
+from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.redis.replies import CommandError, Denial, Refusal
 from zdynamo.security.tokens import claimed_grant
 
 OVERLOADED = b"TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands"
 CLAIMS_MAX = 1_024  # Cached pairs of a token and a bucket. Beyond that, tokens are decoded again.
-
-_NOT_LINEARIZABLE = re.compile(NOT_LINEARIZABLE.format(r"'([\w-]+)'"))
 
 
 def failure_of(error: RequestError) -> CommandError:
@@ -29,10 +26,10 @@ def read_failure_of(error: RequestError) -> CommandError:
         return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
     if isinstance(error, Overloaded):  # Its own remedy is for Python programs.
         return CommandError(OVERLOADED)
-    if DISK_FULL in reason:
+    if RefusalCause.DISK_FULL.match(reason):
         return CommandError(f"OOM {reason}")
-    if match := _NOT_LINEARIZABLE.match(reason):
-        return unusable_bucket(match[1])
+    if match := RefusalCause.NOT_LINEARIZABLE.match(reason):
+        return unusable_bucket(match[1].strip("'"))
     return Refusal(f"ERR {reason}") if is_invalid(error) else CommandError(f"TRYAGAIN {reason}")
 
 

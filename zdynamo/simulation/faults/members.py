@@ -9,6 +9,7 @@ from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.layouts import LayoutStatusResponse
 from zdynamo.protocol.peer import PeerMessage
+from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.simulation.faults.replacement import replaced_node_wakes
 from zdynamo.simulation.faults.schedule import ActiveFault, End, FaultKind, FaultSchedule, FaultSkipped
 from zdynamo.simulation.simulator import Simulation
@@ -198,7 +199,7 @@ def _request_change(faults: FaultSchedule, name: str, action: Literal["leave", "
     def on_answer(answer: ClientAnswer) -> None:
         """Repeat a leave as an operator would, because a node refuses it while it takes a slow member for down."""
         faults.coverage["default leaves"] += not force and not isinstance(answer, Refused)
-        if action == "leave" and isinstance(answer, Refused) and " is down" in answer.reason:
+        if action == "leave" and isinstance(answer, Refused) and answer.cause is RefusalCause.MEMBER_DOWN:
             simulation.at(simulation.time_ms + CHANGE_RETRY_MS, _request_change, faults, name, action, change.member)
 
     simulation.request(faults.random.choice(running), change, on_answer)

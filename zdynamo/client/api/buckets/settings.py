@@ -13,16 +13,9 @@ from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import Outcome, answer_of, raw_outcome
-from zdynamo.protocol.client import (
-    NOT_EMPTY,
-    BucketChanged,
-    ChangeBucket,
-    DescribeCluster,
-    OutcomeUnknown,
-    Refused,
-    Topology,
-)
+from zdynamo.protocol.client import BucketChanged, ChangeBucket, DescribeCluster, OutcomeUnknown, Refused, Topology
 from zdynamo.protocol.cluster import DATA_TYPES, SETTINGS, ClusterBucket, Consistency
+from zdynamo.protocol.refusals import RefusalCause
 
 
 class BucketInfo(Struct, frozen=True):
@@ -222,7 +215,7 @@ def _change(request: ChangeBucket, deadline_ms: int) -> Steps:
     if isinstance(outcome, OutcomeUnknown):
         reason = f"the change of bucket {request.bucket!r} was not confirmed in time: check zdynamo bucket list"
         raise errors.OutcomeUnknown(outcome.needed, outcome.got, reason=reason)
-    if isinstance(outcome, Refused) and NOT_EMPTY in outcome.reason:
+    if isinstance(outcome, Refused) and outcome.cause is RefusalCause.NOT_EMPTY:
         yield from _refuse_if_only_tombstones(request.bucket, deadline_ms)
     changed = answer_of(outcome, BucketChanged)
     address = call.link.address if call.link else ""
@@ -238,8 +231,8 @@ def _refuse_if_only_tombstones(bucket: str, deadline_ms: int) -> Steps:
     except errors.RequestError:
         return
     raise errors.Refused(
-        f"bucket {bucket!r} {NOT_EMPTY}, and has only the tombstones of deleted or expired keys: retry once they are "
-        "reaped, or remove them now with zdynamo bucket drop"
+        f"bucket {bucket!r} must start empty, and has only the tombstones of deleted or expired keys: retry once they "
+        "are reaped, or remove them now with zdynamo bucket drop"
     )
 
 
