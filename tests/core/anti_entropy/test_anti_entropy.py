@@ -21,6 +21,7 @@ from zdynamo.core.anti_entropy.scheduler import SESSION_INTERVAL_MS
 from zdynamo.core.events import Effect, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, digest, leaves_of
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords
@@ -413,7 +414,7 @@ def test_a_difference_is_cleared_when_the_partition_is_no_longer_co_owned() -> N
 def test_a_partition_that_recovers_ends_the_comparison() -> None:
     node, other = AntiEntropyNode(holds={KEY: VALUE}), peer_of(AntiEntropyNode(), {})
     keys = message_to(run_to_key_comparison(node, other))
-    node.node.replica.partitions[3].start_recovery("for this test")
+    node.node.replica.partitions[3].start_recovery(RecoveryCause.DAMAGED)
 
     effects = node.receive("b", message_to(other.receive("a", keys), "a"))
 
@@ -437,7 +438,7 @@ def test_an_owner_that_goes_down_ends_the_comparison() -> None:
 def test_a_partition_that_cannot_be_compared_is_reported() -> None:
     first = AntiEntropyNode(holds={KEY: VALUE})
     node = AntiEntropyNode(store=first.store)  # After a restart, the trees must be rebuilt.
-    node.node.replica.partitions[0].start_recovery("for this test")
+    node.node.replica.partitions[0].start_recovery(RecoveryCause.DAMAGED)
 
     response = message_to(node.receive("b", CompareHashes(7, 1, ALL, 0)))
 
@@ -451,7 +452,7 @@ def test_no_leaves_are_returned_for_a_partition_that_cannot_be_compared(state) -
     if state == BUILDING:
         node = AntiEntropyNode(store=node.store)  # After a restart, the trees must be rebuilt.
     else:
-        node.node.replica.partitions[3].start_recovery("for this test")
+        node.node.replica.partitions[3].start_recovery(RecoveryCause.DAMAGED)
 
     effects = [node.receive("b", CompareHashes(7, 1, 3, root)) for root in (99, state)]
 
@@ -865,7 +866,7 @@ def test_a_partition_that_begins_to_recover_during_a_repair_is_not_reported_as_i
     node = AntiEntropyNode(holds={KEY: VALUE})
     run = begun(node, partition=3).run
     leaves = run_to_leaves(node, peer_of(node, {}))
-    node.node.replica.partitions[3].start_recovery("for this test")
+    node.node.replica.partitions[3].start_recovery(RecoveryCause.DAMAGED)
 
     node.receive("b", replace(leaves, same=True, hashes=b""))
 

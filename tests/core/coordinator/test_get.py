@@ -6,6 +6,7 @@ from support.records import merged, sibling
 
 from zdynamo.core.events import Tick
 from zdynamo.core.records.record import encode_record
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.protocol.client import Absent, Found, QuorumNotMet
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, StoreReplica
 
@@ -70,7 +71,7 @@ def test_all_owners_together_confirm_absence_unless_one_has_a_quarantined_copy(p
 
 def test_an_owner_with_a_quarantined_copy_does_not_report_that_it_is_comparing() -> None:
     node = LoneNode()
-    node.node.replica.partitions.of(node.key(b"k")).quarantine(5, "a stale replica was restored")
+    node.node.replica.partitions.of(node.key(b"k")).quarantine(5, RecoveryCause.STALE_PARTITION)
 
     ((_, fetched),) = sent(node.receive("b", FetchReplica(7, 1000, 1, node.key(b"k"))), ReplicaFetched)
 

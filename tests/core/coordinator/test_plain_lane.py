@@ -12,6 +12,7 @@ from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX
 from zdynamo.core.events import FromClients
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import RECEIPT, Record, Sibling, VersionVector, decode_record, encode_record
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Vote
 from zdynamo.protocol.cluster import Bucket
@@ -128,7 +129,7 @@ def version(number, **fields):
 
 
 def recovering_copy(node):
-    node.node.replica.partitions.of(node.key(b"1")).start_recovery("its disk was lost")
+    node.node.replica.partitions.of(node.key(b"1")).start_recovery(RecoveryCause.LOST_DISK)
     return [get(1, b"0"), get(2, b"1")]
 
 

@@ -9,6 +9,7 @@ from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.handoff.replay import SCAN_MAX, WINDOW, WINDOW_BYTES
 from zdynamo.core.replica.hints import HintBacklog
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key
@@ -291,7 +292,7 @@ def test_while_a_partition_is_in_doubt_its_hints_stay() -> None:
         node.receive(peer, ReplicaStored(request_number(begun)))
     node.node.replica.hints.add(node.others[0], node.key, 1)
     node.store.commit()
-    node.node.replica.partitions[node.partition].start_recovery("a test")
+    node.node.replica.partitions[node.partition].start_recovery(RecoveryCause.DAMAGED)
     node.node.replica.drop(node.key)
     node.store.commit()
     node.mark_down()

@@ -9,6 +9,7 @@ from support.records import merged, sibling
 
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import VersionVector
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.replica import NO_COPY
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key
@@ -235,7 +236,7 @@ def test_an_owner_copies_a_register_to_the_others_unless_it_is_recovering(is_rec
     owners.run(owners.put("a", b"x"), "ab")
     node = owners.nodes["b"]
     if is_recovering:
-        node.replica.partitions[0].start_recovery("for this test")
+        node.replica.partitions[0].start_recovery(RecoveryCause.DAMAGED)
 
     effects = node._dispatcher.heal(KEY, timeout_ms=0)
 

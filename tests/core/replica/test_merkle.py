@@ -15,6 +15,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, decode_record
 from zdynamo.core.replica.merkle import BUILDING, MerkleTree, digest, leaves_of
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.replica import NO_COPY, Replica
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.timers import Timers
@@ -34,7 +35,7 @@ class ReplicaWithTrees:
         clock.update(Now(0, WALL_MS))
         self.replica = Replica(
             self.store, dots=Dots(self.store, 1), clock=clock, buckets=Buckets((), limits), limits=limits,
-            recovery_reason="",
+            recovery_cause=RecoveryCause.NONE,
             handoff_timer=timers.add(), reaping_timer=timers.add(),
         )  # fmt: skip
         self.placement = placement_owning(owned)
@@ -109,7 +110,7 @@ def do_build(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
 
 
 def do_quarantine(copies: ReplicaWithTrees, key: bytes, number: int) -> None:
-    copies.replica.partitions.of(key).quarantine(number, "an old copy")
+    copies.replica.partitions.of(key).quarantine(number, RecoveryCause.STALE_PARTITION)
 
 
 Deed = Callable[[ReplicaWithTrees, bytes, int], None]

@@ -6,7 +6,7 @@ from typing import get_args
 import pytest
 
 from zdynamo.core.replica.partitions import CHANGES, Partition, State, Transfer
-from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, POWER_CUT
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.store import Store
 from zdynamo.storage.memory import MemoryStore
 
@@ -23,7 +23,7 @@ ALLOWED = [(state, after) for state, following in CHANGES.items() for after in s
 CHANGE: dict[State, Callable[[Partition], None]] = {
     "settled": Partition.settle,
     "comparing": lambda partition: partition.advance("comparing"),
-    "quarantining": lambda partition: partition.quarantine(ROUND, "an old copy"),
+    "quarantining": lambda partition: partition.quarantine(ROUND, RecoveryCause.STALE_PARTITION),
     "quarantined": lambda partition: partition.advance("quarantined"),
     "dropping": lambda partition: partition.advance("dropping"),
     "restoring": lambda partition: partition.advance("restoring"),
@@ -80,7 +80,7 @@ def test_a_new_doubt_restarts_recovery_and_keeps_a_stale_replica_hidden(before: 
     partition = partition_in(before)
     partition.save_transfer("b", Transfer(is_complete=True))
 
-    partition.start_recovery(LOST_DISK)
+    partition.start_recovery(RecoveryCause.LOST_DISK)
 
     assert (partition.state, partition.transfers) == (after, {})
 
@@ -90,28 +90,30 @@ def test_detecting_staleness_again_restarts_the_move_to_quarantine() -> None:
     partition.advance_quarantine(b"key")
     partition.save_transfer("b", Transfer(is_complete=True))
 
-    partition.quarantine(ROUND + 2, "an older copy")
+    partition.quarantine(ROUND + 2, RecoveryCause.STALE_PARTITION)
 
     assert (partition.state, partition.quarantined_to) == ("quarantining", b"")
     assert (partition.told_round, partition.transfers) == (ROUND + 2, {})
 
 
 @pytest.mark.parametrize(
-    ("reasons", "told"),
+    ("causes", "told"),
     [
-        ((POWER_CUT, LOST_DISK), LOST_DISK),
-        ((LOST_DISK, POWER_CUT), LOST_DISK),
-        ((LOST_DISK, COPIED), LOST_DISK),
-        ((POWER_CUT, POWER_CUT), POWER_CUT),
+        ((RecoveryCause.POWER_CUT, RecoveryCause.LOST_DISK), RecoveryCause.LOST_DISK),
+        ((RecoveryCause.LOST_DISK, RecoveryCause.POWER_CUT), RecoveryCause.LOST_DISK),
+        ((RecoveryCause.LOST_DISK, RecoveryCause.COPIED), RecoveryCause.LOST_DISK),
+        ((RecoveryCause.POWER_CUT, RecoveryCause.POWER_CUT), RecoveryCause.POWER_CUT),
     ],
 )
-def test_a_power_failure_is_the_lesser_of_two_recovery_reasons(reasons: tuple[str, str], told: str) -> None:
+def test_a_power_failure_is_the_lesser_of_two_recovery_causes(
+    causes: tuple[RecoveryCause, ...], told: RecoveryCause
+) -> None:
     partition = partition_in("settled")
 
-    for reason in reasons:
-        partition.start_recovery(reason)
+    for cause in causes:
+        partition.start_recovery(cause)
 
-    assert partition.reason == told
+    assert partition.cause == told
 
 
 def test_settling_clears_the_recovery_state() -> None:
@@ -122,23 +124,28 @@ def test_settling_clears_the_recovery_state() -> None:
     partition.settle()
 
     assert partition.is_settled
-    assert (partition.reason, partition.transfers, partition.quarantined_to, partition.told_round) == ("", {}, b"", 0)
+    assert (partition.cause, partition.transfers, partition.quarantined_to, partition.told_round) == (
+        RecoveryCause.NONE,
+        {},
+        b"",
+        0,
+    )
 
 
 @pytest.mark.parametrize(
-    ("state", "reason", "knows"),
+    ("state", "cause", "knows"),
     [
-        ("settled", "", True),
-        ("comparing", POWER_CUT, True),
-        ("comparing", LOST_DISK, False),
-        ("quarantining", "", False),
-        ("quarantined", "", False),
+        ("settled", RecoveryCause.NONE, True),
+        ("comparing", RecoveryCause.POWER_CUT, True),
+        ("comparing", RecoveryCause.LOST_DISK, False),
+        ("quarantining", RecoveryCause.NONE, False),
+        ("quarantined", RecoveryCause.NONE, False),
     ],
 )
-def test_the_round_is_known_unless_it_may_have_been_lost(state: State, reason: str, knows: bool) -> None:
-    partition = partition_in(state if not reason else "settled")
+def test_the_round_is_known_unless_it_may_have_been_lost(state: State, cause: RecoveryCause, knows: bool) -> None:
+    partition = partition_in(state if not cause else "settled")
 
-    if reason:
-        partition.start_recovery(reason)
+    if cause:
+        partition.start_recovery(cause)
 
     assert (partition.state, partition.knows_round) == (state, knows)

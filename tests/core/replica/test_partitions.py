@@ -5,7 +5,7 @@ from support.nodes import layout_changing, placement_owning, view
 from support.records import record
 
 from zdynamo.core.replica.partitions import KEY, Partitions, Transfer
-from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, NEW_OWNER, POWER_CUT, REPLACED_MEMBER
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.ring.layout import amended, at_rest, build_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store
@@ -17,29 +17,34 @@ OWNED = range(16)
 ALL_OWNED = placement_owning(OWNED)
 
 
-def recovering(store: Store, *owned: int, recovery_reason: str = LOST_DISK) -> Partitions:
+def recovering(store: Store, *owned: int, recovery_cause: RecoveryCause = RecoveryCause.LOST_DISK) -> Partitions:
     """Return the partitions of a node that has lost its data."""
-    partitions = Partitions(store, recovery_reason=recovery_reason)
+    partitions = Partitions(store, recovery_cause=recovery_cause)
     partitions.adopt(placement_owning(owned))
     return partitions
 
 
 @pytest.mark.parametrize(
-    ("took_over", "recovery_reason", "reason"),
-    [(False, "", ""), (True, "", REPLACED_MEMBER), (True, POWER_CUT, REPLACED_MEMBER), (False, LOST_DISK, LOST_DISK)],
+    ("took_over", "recovery_cause", "cause"),
+    [
+        (False, RecoveryCause.NONE, RecoveryCause.NONE),
+        (True, RecoveryCause.NONE, RecoveryCause.REPLACED_MEMBER),
+        (True, RecoveryCause.POWER_CUT, RecoveryCause.REPLACED_MEMBER),
+        (False, RecoveryCause.LOST_DISK, RecoveryCause.LOST_DISK),
+    ],
 )
 def test_an_owned_partition_is_settled_unless_data_may_be_lost(
-    took_over: bool, recovery_reason: str, reason: str
+    took_over: bool, recovery_cause: RecoveryCause, cause: RecoveryCause
 ) -> None:
-    partitions = Partitions(MemoryStore(), recovery_reason=recovery_reason)
+    partitions = Partitions(MemoryStore(), recovery_cause=recovery_cause)
 
-    assert partitions.adopt(placement_owning(OWNED, took_over=took_over)) == reason
-    assert partitions.recovering == (list(OWNED) if reason else [])
-    assert {partitions[number].reason for number in OWNED} == {reason}
+    assert partitions.adopt(placement_owning(OWNED, took_over=took_over)) == cause
+    assert partitions.recovering == (list(OWNED) if cause else [])
+    assert {partitions[number].cause for number in OWNED} == {cause}
 
 
 def test_only_owned_partitions_recover() -> None:
-    partitions = Partitions(MemoryStore(), recovery_reason=LOST_DISK)
+    partitions = Partitions(MemoryStore(), recovery_cause=RecoveryCause.LOST_DISK)
 
     partitions.adopt(placement_owning([3, 5]))
 
@@ -57,18 +62,18 @@ def test_a_reassigned_partition_is_no_longer_owned() -> None:
 
 
 def test_a_reason_is_detected_once() -> None:
-    partitions = Partitions(MemoryStore(), recovery_reason=LOST_DISK)
+    partitions = Partitions(MemoryStore(), recovery_cause=RecoveryCause.LOST_DISK)
 
-    assert partitions.adopt(ALL_OWNED) == LOST_DISK
-    assert partitions.adopt(placement_owning(OWNED, number=2, took_over=True)) == ""
+    assert partitions.adopt(ALL_OWNED) == RecoveryCause.LOST_DISK
+    assert partitions.adopt(placement_owning(OWNED, number=2, took_over=True)) is RecoveryCause.NONE
 
 
 def test_a_reason_detected_before_the_first_layout_survives_a_restart() -> None:
     store = MemoryStore()
-    Partitions(store, recovery_reason=POWER_CUT)
+    Partitions(store, recovery_cause=RecoveryCause.POWER_CUT)
     store.commit()
 
-    assert Partitions(store).adopt(ALL_OWNED) == POWER_CUT
+    assert Partitions(store).adopt(ALL_OWNED) == RecoveryCause.POWER_CUT
 
 
 def test_a_reason_is_remembered_over_a_restart_and_not_found_again() -> None:
@@ -78,7 +83,7 @@ def test_a_reason_is_remembered_over_a_restart_and_not_found_again() -> None:
 
     again = Partitions(store)
 
-    assert again.adopt(ALL_OWNED) == ""
+    assert again.adopt(ALL_OWNED) is RecoveryCause.NONE
     assert again.recovering == list(OWNED)
 
 
@@ -89,7 +94,7 @@ def test_an_owner_that_has_had_a_layout_is_settled_after_a_restart() -> None:
 
     again = Partitions(store)
 
-    assert again.adopt(placement_owning(OWNED, took_over=True)) == ""
+    assert again.adopt(placement_owning(OWNED, took_over=True)) is RecoveryCause.NONE
     assert again.recovering == []
 
 
@@ -114,12 +119,12 @@ def test_recovery_progress_survives_a_restart() -> None:
 
 def test_a_power_failure_does_not_mask_a_worse_reason() -> None:
     store = MemoryStore()
-    Partitions(store, recovery_reason=LOST_DISK)
+    Partitions(store, recovery_cause=RecoveryCause.LOST_DISK)
     store.commit()
 
-    partitions = Partitions(store, recovery_reason=POWER_CUT)
+    partitions = Partitions(store, recovery_cause=RecoveryCause.POWER_CUT)
 
-    assert partitions.adopt(ALL_OWNED) == LOST_DISK
+    assert partitions.adopt(ALL_OWNED) == RecoveryCause.LOST_DISK
     assert partitions.rounds_lost
 
 
@@ -156,7 +161,7 @@ def test_an_incoming_owner_lacks_the_whole_partition() -> None:
     partitions.adopt(RECEIVER)
 
     assert partitions.recovering == TAKEN
-    assert {partitions[number].reason for number in TAKEN} == {NEW_OWNER}
+    assert {partitions[number].cause for number in TAKEN} == {RecoveryCause.NEW_OWNER}
     assert len(TAKEN) == 12  # a quarter of 16 partitions with 3 copies each
 
 
@@ -271,10 +276,16 @@ def test_only_messages_from_before_the_previous_round_are_too_old() -> None:
 
 
 @pytest.mark.parametrize(
-    ("recovery_reason", "lost"), [("", False), (POWER_CUT, False), (LOST_DISK, True), (COPIED, True)]
+    ("recovery_cause", "lost"),
+    [
+        (RecoveryCause.NONE, False),
+        (RecoveryCause.POWER_CUT, False),
+        (RecoveryCause.LOST_DISK, True),
+        (RecoveryCause.COPIED, True),
+    ],
 )
-def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(recovery_reason: str, lost: bool) -> None:
-    partitions = recovering(MemoryStore(), *OWNED, recovery_reason=recovery_reason)
+def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(recovery_cause: RecoveryCause, lost: bool) -> None:
+    partitions = recovering(MemoryStore(), *OWNED, recovery_cause=recovery_cause)
 
     assert partitions.rounds_lost == lost
     assert partitions.trusts_round(99) == (not lost)

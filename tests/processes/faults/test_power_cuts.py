@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from fault_tests.faults.power import why_no_power_cuts
 
-from zdynamo.core.replica.recovery_reasons import POWER_CUT
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 
 CHAOS = Path(__file__).parents[3] / "tools" / "chaos.py"
 PLAN = """
@@ -38,7 +38,9 @@ def test_a_power_cut_of_all_nodes_loses_only_unsynced_writes(tmp_path, durabilit
     assert verdict["faults"] == {"power-cut": 1}
     assert (verdict["lost"] > 0) == loses_writes
     assert verdict["promises"]["no-crash"] == verdict["promises"]["convergence"] == 0
-    assert [POWER_CUT in (tmp_path / "run" / f"{name}.log").read_text() for name in "abc"] == [loses_writes] * 3
+    assert [
+        RecoveryCause.POWER_CUT.description in (tmp_path / "run" / f"{name}.log").read_text() for name in "abc"
+    ] == [loses_writes] * 3
 
 
 def test_a_power_cut_also_stops_the_redis_gateways(tmp_path):

@@ -34,7 +34,7 @@ from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
 from zdynamo.core.replica.partitions import Partition, Partitions
 from zdynamo.core.replica.quarantine import Quarantine
-from zdynamo.core.replica.recovery_reasons import may_lack_fsynced_data
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement
@@ -92,20 +92,20 @@ class Replica:
         clock: HybridClock,
         buckets: Buckets,
         limits: NodeLimits,
-        recovery_reason: str,
+        recovery_cause: RecoveryCause,
         handoff_timer: Timer,
         reaping_timer: Timer,
     ) -> None:
-        """Load the replica. `recovery_reason` states why writes may be missing (see `StartupCheck`), or is empty.
+        """Load the replica. `recovery_cause` states why writes may be missing (see `StartupCheck`).
 
         The timers wake hinted handoff and the reaper when they have work.
         """
         self.store = store
-        self.partitions = Partitions(store, recovery_reason=recovery_reason)
-        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=may_lack_fsynced_data(recovery_reason))
+        self.partitions = Partitions(store, recovery_cause=recovery_cause)
+        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=recovery_cause.may_lack_fsynced_data)
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
-        self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_reason))
+        self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_cause))
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.is_relocating = False  # Set by `Relocation` to postpone reaping rounds while records may be misplaced.
@@ -114,12 +114,12 @@ class Replica:
         self.clock = clock
         self.buckets = buckets
 
-    def adopt(self, placement: Placement, before: Placement | None = None) -> str:
-        """Apply a layout's ownership. Return the reason if all owned partitions must now recover, or else "".
+    def adopt(self, placement: Placement, before: Placement | None = None) -> RecoveryCause:
+        """Apply a layout's ownership. Return the cause if all owned partitions must now recover, or else NONE.
 
         `before` is this process's previous placement.
         """
-        reason = self.partitions.adopt(placement, before)
+        cause = self.partitions.adopt(placement, before)
         for number, partition in self.partitions.items():
             if not partition.owned:
                 self.trees.drop(number)
@@ -127,7 +127,7 @@ class Replica:
         for number, tree in self.trees.new(new, placement.partitions, self.buckets.lww_names).items():
             self.partitions[number].begin_tree(tree)
             self.tombstones.on_owned(number)
-        return reason
+        return cause
 
     def load(self, key: bytes) -> StoredRecord:
         stored = self._stored(key)

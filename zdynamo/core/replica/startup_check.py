@@ -14,7 +14,7 @@ from msgspec import Struct, msgpack
 
 from zdynamo.core.records.dots import COUNTER_KEY
 from zdynamo.core.replica.damage import load_damage
-from zdynamo.core.replica.recovery_reasons import COPIED, LOST_DISK, LOST_WRITES, OLD_STORE, POWER_CUT
+from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store, load_state
 
 KEY = OWN_KEYS + b"session"
@@ -43,13 +43,13 @@ class StartupCheck:
         self._session = load_state(store, KEY, _SavedSession)
         self._damage = load_damage(store)
         self.gaps = self._damage.gaps if self._damage else ()  # The key ranges that a salvage has lost.
-        self.recovery_reason = self._find_reason(generation, machine, place, had_data)  # Empty if no write is missing.
+        self.recovery_cause = self._find_cause(generation, machine, place, had_data)
         self._session.generation = max(self._session.generation, generation + 1)
         self._session.machine, self._session.clean = machine, False
         if place:
             self._session.place, self._session.place_fraction = split_place(place)
         self._session.fsyncs_always = store.durability == "always"
-        store.delete(LOST_WRITES_KEY)  # `Partitions` stores the reason for the recovery in the same commit.
+        store.delete(LOST_WRITES_KEY)  # `Partitions` stores the cause of the recovery in the same commit.
         self._stage()
 
     def record_generation(self, generation: int) -> None:
@@ -71,21 +71,21 @@ class StartupCheck:
         self._session.clean = True
         self._stage()
 
-    def _find_reason(self, generation: int, machine: str, place: str, had_data: bool) -> str:
+    def _find_cause(self, generation: int, machine: str, place: str, had_data: bool) -> RecoveryCause:
         store, session = self._store, self._session
         if store.get(COUNTER_KEY) is None:
-            return LOST_DISK if had_data else ""
+            return RecoveryCause.LOST_DISK if had_data else RecoveryCause.NONE
         if session.generation < generation:
-            return OLD_STORE
+            return RecoveryCause.OLD_STORE
         if self._damage:
             place = self._damage.place or place
         if place and session.place and not _is_same_place(session, place):
-            return COPIED
+            return RecoveryCause.COPIED
         if self._damage and not self._damage.is_confined:
-            return LOST_WRITES
+            return RecoveryCause.LOST_WRITES
         rebooted = not machine or machine != session.machine
         unsynced = store.durable and not session.fsyncs_always
-        return POWER_CUT if rebooted and unsynced and not session.clean else ""
+        return RecoveryCause.POWER_CUT if rebooted and unsynced and not session.clean else RecoveryCause.NONE
 
     def _stage(self) -> None:
         self._store.put(KEY, msgpack.encode(self._session), synced=True)
