@@ -40,7 +40,10 @@ class MinimalClient:
         return self.ask([DELETE], [bucket, key, 1, context], key=key, bucket=bucket)[3]
 
     def ask(self, tag: list[int], rest: list[object], *, at: str = "", key: bytes = b"", bucket: str = "") -> list:
-        """Send a request, and retry it with the same ID while it is temporarily refused."""
+        """Send a request, and retry it with the same ID while it is temporarily refused.
+
+        A request that may have been executed is never sent again, so no write needs a retry to confirm it.
+        """
         request, due = os.urandom(16), time.monotonic() + self.timeout_ms / 1000
         for attempt in range(1, 100):
             left_ms = int((due - time.monotonic()) * 1000)

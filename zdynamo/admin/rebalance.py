@@ -102,7 +102,7 @@ def _pending_hint_targets(snapshot: ClusterSnapshot) -> set[NodeId]:
 def _downtime_ms(node: NodeId, snapshot: ClusterSnapshot) -> int | None:
     """Estimate a node's downtime from how long hints have been stored for it. Return None if unknown."""
     hints = (hints for each in snapshot.descriptions.values() for hints in each.hints if hints.target == node)
-    return max((each.held_ms for each in hints if each.held_ms >= 0), default=None)
+    return max((each.held_ms for each in hints), default=None)
 
 
 # "due" precedes the layout steps "taking" and "leaving". In "clearing", leaving nodes hand off their remaining data.

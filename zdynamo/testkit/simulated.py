@@ -436,7 +436,7 @@ def simulate(*, seed: int = 0, without: Mechanism | Iterable[Mechanism] = (), **
         without: The mechanisms to disable: `gossip`, `indirect_pings`, `hinted_handoff`, `read_repair` or
             `anti_entropy`. The last three all repair replicas, so disable two to observe the third. Without
             `hinted_handoff`, fallbacks also refuse writes. Without `gossip`, start with one node and call `join`.
-            Without `neighbour_placement`, keys have the same owners as in release 0.4.
+            Without `neighbour_placement`, the cluster has scattered placement.
         **settings: The attributes of `Shape`, such as `nodes=5`.
 
     Raises:

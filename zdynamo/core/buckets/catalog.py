@@ -173,7 +173,7 @@ class Buckets:
 
 
 def table_digest(sections: Iterable[Section]) -> int:
-    """Return a 64-bit hash with which nodes compare their sections. Release 0.2 computes the same hash."""
+    """Return a 64-bit hash with which nodes compare their sections."""
     entries = map(_as_entry, sorted(sections, key=lambda section: section.name))
     table = [
         each.settings if each.consistency == "eventual" and not each.grouped else each.digested for each in entries

@@ -1,7 +1,4 @@
-"""The report of the data that a salvage has lost. The engine stores it as the value of `LOST_WRITES_KEY`.
-
-Releases before 0.5 ignore the value, and recover every partition.
-"""
+"""The report of the data that a salvage has lost. The engine stores it as the value of `LOST_WRITES_KEY`."""
 
 from collections.abc import Iterable
 

@@ -26,8 +26,8 @@ class _SavedSession(Struct, array_like=True):
     clean: bool = False  # The process stopped cleanly, with all writes on disk.
     old_copy: int = 0  # The number of the last stale-copy report from other members.
     place: str = ""  # The last known location of the store.
-    fsyncs_always: bool = False  # The process revealed no unsynced write. Release 0.2 ignores and erases this field.
-    place_fraction: str = ""  # See `split_place`. Releases before 0.7 ignore and erase this field.
+    fsyncs_always: bool = False  # The process revealed no unsynced write.
+    place_fraction: str = ""  # See `split_place`.
 
 
 class StartupCheck:
@@ -92,7 +92,7 @@ class StartupCheck:
 
 
 def split_place(place: str) -> tuple[str, str]:
-    """Split "INODE:SECONDS.FRACTION" at the dot. Releases before 0.7 take a stored fraction for another location."""
+    """Split "INODE:SECONDS.FRACTION" at the dot. The parts are stored separately, and older data has no fraction."""
     whole, _, fraction = place.partition(".")
     return whole, fraction
 

@@ -44,9 +44,9 @@ class _Voter(Struct, array_like=True):
 
 
 class _Salvage(Struct, array_like=True):
-    """The voting state that survives a salvage. Releases before 0.5 ignore it, and copy whole partitions instead."""
+    """The voting state that survives a salvage."""
 
-    voter: _Voter | None = None  # If the stored voter differs, such a release has made this state obsolete.
+    voter: _Voter | None = None  # If the stored voter differs, this state is obsolete.
     former_ids: tuple[int, ...] = ()  # Voter IDs whose votes are intact outside the gaps.
     gaps: dict[int, KeyRanges] = {}  # By partition.
     majorities: dict[int, int] = {}  # The `PartitionVote.majority` that those partitions would have without gaps.

@@ -32,7 +32,7 @@ HEALTHY_MS = 500  # The calls begin this long before the fault.
 
 
 class LatencyRun(ProductionRun):
-    """A cluster at the newest feature level under a steady load. Consecutive seeds take the impairments in turn."""
+    """A cluster under a steady load. Consecutive seeds take the impairments in turn."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         super().__init__(plan, NODES)

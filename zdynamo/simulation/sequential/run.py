@@ -72,7 +72,7 @@ RETIRED_RATIO_MAX = 0.1  # A run fails if calls that reached a majority failed o
 
 
 class SequentialRun(ProductionRun):
-    """A cluster at the newest feature level, whose busy clients take turns on each key during faults."""
+    """A cluster whose busy clients take turns on each key during faults."""
 
     def __init__(self, plan: RunPlan, versions_of: Key | None = None) -> None:
         super().__init__(plan, NODES)
