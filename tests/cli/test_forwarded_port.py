@@ -9,7 +9,7 @@ from support.cli import as_text, zdynamo
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.redis_peers import in_event_loop
-from support.scripted_members import ANY_ID, ScriptedMembers, at_level
+from support.scripted_members import ANY_ID, ScriptedMembers
 from support.scripted_node import ScriptedCluster, ScriptedNode
 from support.snapshots import description, snapshot
 
@@ -103,7 +103,7 @@ def test_a_report_says_why_it_lacks_a_member(run, other_node, line):
 @pytest.mark.parametrize("line", ["status", "safe stop a", "bucket list --all", "repair", "compact"])
 @pytest.mark.parametrize(("down", "hints"), [("", 1), ("bc", 0)])
 def test_the_hint_is_printed_once_and_only_for_members_that_are_not_down(line, down, hints):
-    state = at_level(NEWEST_LEVEL, snapshot(*map(description, "abc"), down=down))
+    state = snapshot(*map(description, "abc"), down=down)
     measured = BucketsMeasured(
         request=ANY_ID, scan=1, done=True, partitions=tuple(range(len(state.topology.owners))), r=2
     )

@@ -4,11 +4,9 @@ import subprocess
 import sys
 
 import pytest
-from msgspec.structs import replace
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
-from zdynamo.protocol.client import Get, Mutate, Mutated, Topology
-from zdynamo.protocol.levels import NEWEST
+from zdynamo.protocol.client import Get, Mutate, Mutated
 
 
 @pytest.fixture
@@ -186,8 +184,7 @@ def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(cluste
         if isinstance(request, Mutate):
             operations.append(request.operation)
             return Mutated(request.request, 7, 1)
-        response = cluster.answer(request)
-        return replace(response, level=NEWEST) if isinstance(response, Topology) else response
+        return cluster.answer(request)
 
     with ScriptedNode(cluster, answer) as node:
         ended = run_python(FORK_IN_LOCK, node.address)

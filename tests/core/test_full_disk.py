@@ -1,7 +1,19 @@
 """The operations that a node accepts when its disk is nearly full or full."""
 
 import pytest
-from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
+from support.nodes import (
+    PARTITIONS,
+    WALL_MS,
+    LoneNode,
+    delete,
+    get,
+    put,
+    request_id,
+    responses,
+    sent,
+    stored_beside,
+    view,
+)
 from support.records import record_of, sibling
 from support.tombstones import KEY, PARTITION, TOMBSTONE, VALUE, digest
 
@@ -97,7 +109,7 @@ def test_a_put_has_an_unknown_outcome_if_the_disk_fills_before_its_rewrite() -> 
     ((to, store), *_) = sent(node.submit(put(1)), StoreReplica)
 
     node.store.disk_space = "none"
-    effects = node.receive(to, ReplicaStored(store.request, beyond=((99, 1, 7),)))  # type: ignore[attr-defined]
+    effects = node.receive(to, stored_beside(store.request, (99, 1, 7)))  # type: ignore[attr-defined]
 
     assert effects == [Reply(b"client", OutcomeUnknown(request_id(1), 2, 2))]
 

@@ -1,7 +1,6 @@
 """A turn announces the records that it will read."""
 
 import pytest
-from msgspec.structs import replace
 from support.nodes import CLUSTER, WALL_MS, LoneNode, delete, get, layout_owned_by, put, request_id, touch, view
 from support.records import record
 
@@ -11,7 +10,6 @@ from zdynamo.keyspace import storage_key
 from zdynamo.protocol import peer
 from zdynamo.protocol.background import SwapRecords
 from zdynamo.protocol.client import GetDigest, Modify, Mutate
-from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
 from zdynamo.storage.memory import MemoryStore
 
@@ -33,7 +31,7 @@ class AnnouncedStore(MemoryStore):
 
 
 def announced(*, requests=(), messages=(), seen=None):
-    node = LoneNode(replace(seen or view(), level=NEWEST), store=AnnouncedStore())
+    node = LoneNode(seen or view(), store=AnnouncedStore())
     frames = [peer.Frame(CLUSTER, "b", 1, "a", 1, tuple(messages))]
     Turn(node.node).begin(Incoming(frames=frames, requests=[(b"client", list(requests))]), node.now)
     assert node.store.unannounced_reads == []

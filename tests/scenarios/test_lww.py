@@ -197,7 +197,7 @@ def test_a_retried_delete_returns_whether_it_has_removed_a_value_although_its_to
     db = cluster.client().bucket(BUCKET)
     if exists:
         db.put("k", "old")
-    delete = Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k", confirms_retries=True)
+    delete = Delete(request_id(), "", DEADLINE_MS, BUCKET, b"k")
     send_request(cluster.simulation, "a", delete)
     if next_call == "put":
         db.put("k", "new")

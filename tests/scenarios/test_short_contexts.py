@@ -88,10 +88,10 @@ def test_a_late_attempt_changes_nothing_after_a_write_with_the_context_of_its_re
     sim = with_old_key()
     header = b"1" * 16, "", 1_000, "default", b"key", b"retried", ""
     read = sim.client().get("key").context
-    (done,) = ask(sim, Put(*header, attempt=2, context=read, confirms_retries=True))
+    (done,) = ask(sim, Put(*header, attempt=2, context=read))
     sim.client(via="b").put("key", "later", context=done.context)
 
-    ask(sim, Put(*header, context=read, confirms_retries=True))
+    ask(sim, Put(*header, context=read))
 
     assert len(done.context) < SHORT_BYTES
     assert sim.client().get("key").siblings == ["later"]

@@ -1,4 +1,4 @@
-"""Runs finalize an upgrade under faults, restore a backup, and check the restored data."""
+"""Runs make a backup under faults, restore it, and check the restored data."""
 
 from collections import Counter
 
@@ -11,11 +11,11 @@ from zdynamo.simulation.network import between
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
 # The omitted kinds start at the newest level.
-UPGRADED_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")]
+BACKED_UP_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")]
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", UPGRADED_KINDS)
+@pytest.mark.parametrize("kind", BACKED_UP_KINDS)
 def test_runs_restore_a_backup(kind):
     wanted = {"backups during a fault", "drops" if kind == "drops" else "restored writes verified"}
     reached = Counter()
@@ -92,3 +92,22 @@ def test_a_backup_that_omits_a_node_may_lack_no_write_unless_a_fault_destroyed_d
     done.begin_from_backup()
 
     assert "no-lost-write" in {violation.promise for violation in done.violations}
+
+
+@pytest.mark.slow
+def test_no_backup_is_made_while_nodes_report_a_loss():
+    done = RUNS["eventual"](RunPlan(seed=3, nodes=3, faults=()), None)
+    simulation = done.simulation
+    assert done.form()
+    for name in "bc":
+        simulation.kill(name)
+        del simulation.disks[name]
+        simulation.start(name, "a")
+    simulation.run_until(
+        lambda: all("partitions.emptied" in simulation.nodes[name].node.losses.statistics() for name in "bc")
+    )
+
+    done.backup.begin_after(0)
+    simulation.run(30_000)
+
+    assert not done.backup.made

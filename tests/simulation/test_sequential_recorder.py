@@ -59,7 +59,7 @@ def test_a_forwarded_write_counts_as_retried_if_a_retry_is_stored_without_being_
     recorder.on_attempt("a", "b", put(1, KEY[1]))
     responses = []
 
-    simulation.request("a", put(1, KEY[1], attempt=stored_attempt, confirms_retries=True), responses.append)
+    simulation.request("a", put(1, KEY[1], attempt=stored_attempt), responses.append)
     simulation.run_until(lambda: responses)
 
     assert (type(responses[0]), recorder.retried) == (Done, retried)

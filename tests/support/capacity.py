@@ -15,10 +15,9 @@ from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connected, Send, Tick
 from zdynamo.protocol.client import GROUP, DescribeCluster, Done, KeysListed, ListKeys, Put, Refused
-from zdynamo.protocol.levels import NEWEST
 
 LAYOUT = layout_owned_by(*[[name * 16 for name in owners] for owners in ("abc", "bca", "cab", "abc")])
-TOPOLOGY = replace(topology(question(1), A, B, C), layout=LAYOUT, level=NEWEST)
+TOPOLOGY = replace(topology(question(1), A, B, C), layout=LAYOUT)
 
 
 class Cluster:

@@ -17,7 +17,6 @@ from zdynamo.protocol.client import (
     WriteRequest,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
-from zdynamo.protocol.levels import NEWEST
 
 
 def unknown(request: ClientRequest) -> ClientAnswer:
@@ -44,7 +43,7 @@ def failing_node(on_write: Script) -> Iterator[str]:
         if not isinstance(answer, Topology):
             return answer
         layout = replace(answer.layout, buckets=(ClusterBucket(Bucket("exact"), "linearizable"),))
-        return replace(answer, layout=layout, level=NEWEST)
+        return replace(answer, layout=layout)
 
     with ScriptedNode(cluster, script) as node:
         yield node.address

@@ -28,6 +28,7 @@ from zdynamo.protocol.cluster import (
     Addresses,
     Bucket,
     Constants,
+    Dot,
     Layout,
     LayoutMember,
     MemberRecord,
@@ -47,6 +48,8 @@ from zdynamo.protocol.peer import (
     PeerMessage,
     Pong,
     ReplicaFetched,
+    ReplicaStored,
+    SiblingSummary,
 )
 from zdynamo.storage.memory import MemoryStore
 
@@ -87,6 +90,13 @@ def touch(
     number: int = 1, key: bytes = b"k", *, bucket: str = "default", deadline_ms: int = 1000, **fields: object
 ) -> Touch:
     return Touch(request_id(number), "", deadline_ms, bucket, key, **fields)  # type: ignore[arg-type]
+
+
+def stored_beside(request: int, *dots: Dot, write: int = 1) -> ReplicaStored:
+    """Return the report of a replica that keeps the client's request number `write` beside values with these dots."""
+    written = SiblingSummary((0, 1, 1), 0, request_id(write), (), is_value=True)
+    others = (SiblingSummary(dot, 0, b"another", (), is_value=True) for dot in dots)
+    return ReplicaStored(request, dots, siblings=(written, *others))
 
 
 def member(node: str, generation: int = 1, version: int = 1, **fields: object) -> MemberRecord:

@@ -9,6 +9,7 @@ from zdynamo.core.durations import BOUNDS_US
 from zdynamo.core.ring.layout import first_layout
 from zdynamo.protocol.client import Done, Found, Get, Modified, Modify, NodeDescription, Put, QuorumNotMet, Topology
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, Layout, MemberView
+from zdynamo.protocol.levels import NEWEST, NEWEST_LEVEL
 from zdynamo.protocol.statistics import Digests, HintsHeld, Histogram, Statistics, StoreSizes
 
 NOTHING = Histogram(0, (0,) * (len(BOUNDS_US) + 1))
@@ -52,14 +53,17 @@ def description(
         Digests(1, 2, 3), (), (),
     )  # fmt: skip
     counted = {key.replace("__", "."): count for key, count in counters.items()}
-    return NodeDescription(bytes(16), name, name, "c", counted, notices, "memory", "never", uptime_ms, held, statistics)
+    return NodeDescription(
+        bytes(16), name, name, "c", counted, notices, "memory", "never", uptime_ms, held, statistics,
+        highest_level=NEWEST_LEVEL, level=NEWEST,
+    )  # fmt: skip
 
 
 def snapshot(*answers: NodeDescription | str, down: str = "") -> ClusterSnapshot:
     """Return a snapshot with one node (a, b, c) per response. A string is the error of an unreachable node."""
     names = "abc"[: len(answers)]
     seen = view(others=names[1:], down=down, layout=names)
-    topology = Topology(bytes(16), "c", "a", CONSTANTS, seen.members, seen.layout, 1, 0)
+    topology = Topology(bytes(16), "c", "a", CONSTANTS, seen.members, seen.layout, 1, 0, level=NEWEST)
     return snapshot_of(topology, answers)
 
 
@@ -68,7 +72,7 @@ def zoned_snapshot(down: str = "", **zones: str) -> ClusterSnapshot:
     records = sorted((member(node, zone=zone) for zone in zones for node in zones[zone]), key=lambda each: each.id)
     members = tuple(MemberView(each, "down" if each.id in down else "alive", 0.0) for each in records)
     layout = first_layout([each.in_layout for each in records], CONSTANTS)
-    topology = Topology(bytes(16), "c", "a", CONSTANTS, members, layout, 1, 0)
+    topology = Topology(bytes(16), "c", "a", CONSTANTS, members, layout, 1, 0, level=NEWEST)
     return snapshot_of(topology, ["down" if each.id in down else description(each.id) for each in records])
 
 

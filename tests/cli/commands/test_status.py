@@ -25,7 +25,7 @@ def test_the_scrub_row_shows_age_and_progress(counters, row):
 
 
 def test_the_status_of_one_node_has_its_details_and_only_its_notices(scripted):
-    held = (HintsHeld("a", 1_200, 2_048, 0), HintsHeld("gone", 1, 17))
+    held = (HintsHeld("a", 1_200, 2_048, 0), HintsHeld("gone", 1, 17, 0))
     b = description(
         "b", puts_us=(700,) * 3, missed=1, held=held, notices=("slow",), free_bytes=0, throttle__bytes_per_s=2**20
     )
@@ -38,7 +38,7 @@ def test_the_status_of_one_node_has_its_details_and_only_its_notices(scripted):
         "durability | never", "uptime | 10 s", "keys (estimate) | 7", "on disk | 4.0 KiB", "free | 0 B",
         "throttle | 1.0 MiB/s", "put: done | 3", "put: quorum_not_met | 1", "put: ms p50/p99 | 0.7/1.0",
         "round trip to first | 4 ms", "hints for first | 1,200 records, 2.0 KiB, pending for 0 s",
-        "hints for gone | 1 record, 17 B", "throttle.bytes_per_s | 1048576", "b: slow",
+        "hints for gone | 1 record, 17 B, pending for 0 s", "throttle.bytes_per_s | 1048576", "b: slow",
     ]  # fmt: skip
 
 
@@ -56,10 +56,10 @@ def test_the_argument_selects_the_cluster_or_one_node(scripted, line, code, firs
     assert (done.returncode, [each.split(" | ")[0] for each in done.stdout.splitlines()]) == (code, first_cells)
 
 
-def test_nodes_with_different_security_settings_are_named_but_older_nodes_are_not(capsys) -> None:
+def test_nodes_with_different_security_settings_are_named(capsys) -> None:
     a, b = description("a", security__digest=1), description("b", security__digest=1)
 
-    show_cluster(snapshot(a, b, description("c")))
+    show_cluster(snapshot(a, b))
     assert "warning" not in capsys.readouterr().out
 
     show_cluster(snapshot(a, b, description("c", security__digest=0)))

@@ -65,7 +65,7 @@ def test_updates_of_counters_sets_and_maps_count_as_puts() -> None:
 def test_the_table_always_fits_80_columns() -> None:
     much = {"uptime_ms": 1_000, "puts_us": (300_000, 9_999_999) * 20, "gets_us": (300_000, 9_999_999) * 20}
     before = snapshot(description("a", uptime_ms=0))
-    long = description("a", busy_us=999_999, held=(HintsHeld("c", 123_456_789, 1),), repairs__sent=9_999, **much)  # type: ignore[arg-type]
+    long = description("a", busy_us=999_999, held=(HintsHeld("c", 123_456_789, 1, 0),), repairs__sent=9_999, **much)  # type: ignore[arg-type]
 
     shown = top.lines(before, snapshot(long, "no answer"), 80)
 

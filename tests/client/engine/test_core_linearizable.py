@@ -27,7 +27,6 @@ from zdynamo.protocol.client import (
     WrongType,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
-from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.linearizable import TIME_MS_MAX, version_context
 
 WALL_MS = 1_800_000_000_000
@@ -39,7 +38,7 @@ VERSION_7 = version_context(7, b"key")
 
 def topology_with(*buckets: ClusterBucket, number: int = 1) -> Topology:
     plain = topology(question(1), A, B, C)
-    return replace(plain, level=NEWEST, layout=replace(plain.layout, number=number, buckets=buckets))
+    return replace(plain, layout=replace(plain.layout, number=number, buckets=buckets))
 
 
 class Driven:
@@ -177,7 +176,7 @@ def test_the_retry_of_a_refused_write_asks_the_next_owner_to_propose():
 
     client.respond(QuorumNotMet, 2, 1)
 
-    assert [(sent.address, sent.message.attempt) for sent in client.sent] == [(A, 1), (B, 2)]
+    assert [(sent.address, sent.message.attempt) for sent in client.sent] == [(A, 1), (B, 1)]
 
 
 def test_an_overloaded_owner_receives_the_retry():

@@ -4,7 +4,6 @@ from client.engine.test_core import CLIENT, GET, PUT, STATUS, A, B, C, D, call, 
 from client.engine.test_core_batches import batch
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from msgspec.structs import replace
 
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
@@ -30,7 +29,6 @@ from zdynamo.protocol.client import (
     Refused,
     Stale,
 )
-from zdynamo.protocol.levels import NEWEST
 
 ANSWERS = [
     lambda id: Done(id, b""),
@@ -113,7 +111,7 @@ class World:
             sent = self.unanswered.pop(at % len(self.unanswered))
             id = sent.message.request
             is_topology = isinstance(sent.message, DescribeCluster)
-            answer = replace(topology(id, A, B, C), level=NEWEST) if is_topology else make(id)
+            answer = topology(id, A, B, C) if is_topology else make(id)
             self.step(Answered(sent.address, answer))
 
     def connect(self, address: str) -> None:

@@ -12,6 +12,7 @@ from support.nodes import (
     request_id,
     responses,
     sent,
+    stored_beside,
     view,
 )
 
@@ -152,7 +153,7 @@ def test_an_individual_replica_response_does_not_delay_the_batch() -> None:
     begun = node.submit(*puts(b"one", b"two", b"three"))
     request = grouped(begun).request
 
-    first = node.receive("b", ReplicasAgreed(request, (1,)), ReplicaStored(request + 2, ((77, 1, 1),)))
+    first = node.receive("b", ReplicasAgreed(request, (1,)), stored_beside(request + 2, (77, 1, 1), write=2))
     ((_, again), _) = sent(first, StoreReplica)
     last = node.receive("c", ReplicaStored(again.request))  # type: ignore[attr-defined]
 

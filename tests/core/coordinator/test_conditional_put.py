@@ -12,6 +12,7 @@ from support.nodes import (
     request_id,
     responses,
     sent,
+    stored_beside,
     view,
 )
 from support.records import merged
@@ -19,16 +20,16 @@ from support.records import merged
 from zdynamo.core.buckets.types import LAST_WRITE_WINS, SIBLINGS
 from zdynamo.core.coordinator.plain_writes import is_satisfied
 from zdynamo.core.events import Effect, Tick
-from zdynamo.core.records.context import clock_in, encode_context
+from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import (
     EMPTY,
     NOTHING_SEEN,
     Record,
     Sibling,
     VersionVector,
-    covers,
     decode_record,
     encode_record,
+    receipts_in,
 )
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.client import (
@@ -188,7 +189,7 @@ def test_one_of_two_puts_if_absent_on_one_coordinator_wins() -> None:
     assert [type(answer) for answer in responses(lost)] == [ConditionFailed]
 
 
-def test_a_retry_of_a_written_put_succeeds_without_a_new_write() -> None:
+def test_a_retry_of_a_written_put_succeeds_and_stores_its_receipt() -> None:
     node = owner()
     first = merged(sibling(1, number=5))
 
@@ -196,8 +197,13 @@ def test_a_retry_of_a_written_put_succeeds_without_a_new_write() -> None:
     settled = node.receive("b", fetched(begun, first))
     done = node.receive("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request))  # type: ignore[attr-defined]
 
-    assert {message.record for _, message in sent(settled, StoreReplica)} == {encode_record(first)}  # type: ignore[attr-defined]
-    assert responses(done) == [Done(request_id(5), context_of(first))]
+    record = decode_record(node.record(KEY))
+    assert (
+        [each.request for each in SIBLINGS.visible(record, WALL_MS)]
+        == [*receipts_in(record.siblings)]
+        == [request_id(5)]
+    )
+    assert [type(answer) for answer in responses(done)] == [Done]
 
 
 def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() -> None:
@@ -208,8 +214,10 @@ def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() ->
     settled = node.receive("b", fetched(begun, merged(mine, concurrent)))
     (done,) = responses(node.receive("c", ReplicaStored(sent(settled, StoreReplica)[0][1].request)))  # type: ignore[attr-defined]
 
-    clock = clock_in(done.context)  # type: ignore[union-attr]
-    assert (covers(clock, mine.dot), covers(clock, concurrent.dot)) == (True, False)
+    node.submit(put(6, context=done.context, w=1))  # type: ignore[union-attr]
+
+    remaining = SIBLINGS.visible(decode_record(node.record(KEY)), WALL_MS)
+    assert {each.request for each in remaining} == {concurrent.request, request_id(6)}
 
 
 def test_a_retry_that_finds_another_value_cannot_tell_whether_it_was_written_before() -> None:
@@ -243,7 +251,7 @@ def test_a_conditional_put_does_not_supersede_siblings_that_it_did_not_read() ->
     begun = node.submit(if_absent(1))
     written = node.receive("b", fetched(begun, EMPTY))
 
-    stored = ReplicaStored(sent(written, StoreReplica)[0][1].request, beyond=((99, 1, 7),))  # type: ignore[attr-defined]
+    stored = stored_beside(sent(written, StoreReplica)[0][1].request, (99, 1, 7))  # type: ignore[attr-defined]
     done = node.receive("c", stored)
 
     assert [type(answer) for answer in responses(done)] == [Done]

@@ -11,14 +11,13 @@ from zdynamo.core.events import FromClients, Send, ViewChanged
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Absent, GetDigest, Overloaded, QuorumNotMet, Refused, Vote
 from zdynamo.protocol.cluster import Bucket
-from zdynamo.protocol.levels import NEWEST
 
 DIGEST = GetDigest(request_id(3), "", "default", b"k", 1)
 PARTITION = partition_of(b"default", b"k", PARTITIONS)
 
 
 def new_node(seen=None, **options):
-    return LoneNode(replace(seen or view(), level=NEWEST), **options)
+    return LoneNode(seen or view(), **options)
 
 
 def version_at(node):
@@ -78,7 +77,7 @@ def test_a_node_abstains_under_another_layout_as_a_non_owner_and_while_an_owner_
 def test_a_node_abstains_only_for_the_partitions_that_move():
     node = new_node()
     moving = view(others="bcd", number=2, layout=layout_changing("abc", "abcd"))
-    node.step(ViewChanged(replace(moving, level=NEWEST)))
+    node.step(ViewChanged(moving))
     keys = {partition_of(b"default", key, PARTITIONS): key for key in (b"%d" % number for number in range(200))}
 
     assert {number for number, key in keys.items() if abstains(node, key, 2)} == set(node.node.placement.changing)

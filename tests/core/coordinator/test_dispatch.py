@@ -385,7 +385,7 @@ def test_a_condition_that_failed_after_an_attempt_that_may_have_been_written_lea
 
 def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_answer() -> None:
     node, key = one_of_five()
-    ((first, _),) = forwards(node.submit(put(key=key, condition="absent", confirms_retries=True)))
+    ((first, _),) = forwards(node.submit(put(key=key, condition="absent")))
     ((second, forward),) = forwards(after(node, CONDITIONAL_PATIENCE * PATIENCE_MS))
 
     failed = node.receive(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))

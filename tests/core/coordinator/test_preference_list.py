@@ -17,7 +17,6 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.ring.ring import Ring
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
-from zdynamo.protocol.levels import NEWEST
 
 BYTES_MAX = 1_000  # Backlog limit per peer.
 States = dict[str, str]  # of each other member: "up", "down", "lost", or "full"
@@ -194,7 +193,7 @@ def test_a_fallback_is_alone_on_its_machine_and_replaces_an_owner_there_first(ho
     names = "abcdefg"
     host = dict(zip(names, hosts, strict=True))
     seen = view(others=names[1:], layout=names)
-    placement = Placement(replace(seen, members=on_hosts(seen.members, hosts), level=NEWEST))
+    placement = Placement(replace(seen, members=on_hosts(seen.members, hosts)))
 
     for lost, partition in product(combinations(names[1:], 3), range(PARTITIONS)):
         owners = placement.writers[partition]

@@ -21,6 +21,7 @@ from support.nodes import (
     request_id,
     responses,
     sent,
+    stored_beside,
     view,
 )
 
@@ -484,7 +485,7 @@ def test_a_rewritten_put_does_not_wait_for_responses_to_its_first_write() -> Non
     number = request_number(node.submit(put(1)))
     node.receive("b", ReplicaStored(number))
     node.step(PeerUnreachable("b"))
-    node.receive("c", ReplicaStored(number, ((8, 1, 2),)))
+    node.receive("c", stored_beside(number, (8, 1, 2)))
     node.receive("d", ReplicaStored(number))
 
     lost = [responses(node.step(PeerUnreachable(peer))) for peer in "bcd"]

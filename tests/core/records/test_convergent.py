@@ -95,9 +95,13 @@ class Modelled(Copy):
         return self.record, self.writes, self.cancelled
 
 
-def write_randomly(copy: Modelled, kind: str, random: Random, now: int) -> None:
-    expires_ms = random.choice([0, 0, now + random.randint(1, 20)])
+def write_randomly(copy: Modelled, kind: str, random: Random, now: int, window_ms: int) -> None:
+    """Make one update. A new counter expires at the next multiple of `window_ms`, or never if that is zero.
+
+    Concurrent creations therefore agree on the expiry. `test_lifetimes.py` covers those that differ.
+    """
     if kind != "counter":
+        expires_ms = random.choice([0, 0, now + random.randint(1, 20)])
         names = random.sample("abcd", random.randint(1, 3))
         cut = random.randint(0, len(names))
         written = dict.fromkeys(names[:cut], now)
@@ -105,18 +109,20 @@ def write_randomly(copy: Modelled, kind: str, random: Random, now: int) -> None:
         copy.note(written, names[cut:], expires_ms)
         return
     amount, id = random.randint(-9, 9), random.choice([b"", b"", b"", b"x", b"y"])
-    inherited = [write.expires_ms for write in copy.live(now)] or [expires_ms]
+    expires_ms = window_ms and (now // window_ms + 1) * window_ms
     if id:
         copy.apply(convergent.increment_once, amount, id, now=now, expires_ms=expires_ms)
     else:
         copy.apply(convergent.increment, amount, now=now, expires_ms=expires_ms)
-    copy.note({id or (copy.actor, copy.birth, next(numbers)): amount}, (), min(inherited) and max(inherited))
+    copy.note({id or (copy.actor, copy.birth, next(numbers)): amount}, (), expires_ms)
 
 
-def step_randomly(copies: list[Modelled], sent: list[tuple], kind: str, random: Random, now: int) -> Modelled:
+def step_randomly(
+    copies: list[Modelled], sent: list[tuple], kind: str, random: Random, now: int, window_ms: int
+) -> Modelled:
     (copy, other), roll = random.sample(copies, 2), random.random()
     if roll < 0.4:
-        write_randomly(copy, kind, random, now)
+        write_randomly(copy, kind, random, now, window_ms)
     elif roll < 0.48:
         copy.apply(convergent.clear, now=now)
         copy.cancelled |= copy.writes
@@ -138,7 +144,7 @@ def test_every_copy_has_the_value_of_the_writes_that_it_has_learned_of(kind: str
         random, copies = Random(seed), [Modelled() for _ in range(3)]
         sent = [copies[0].state]
         for now in range(1, 61):
-            copy = step_randomly(copies, sent, kind, random, now)
+            copy = step_randomly(copies, sent, kind, random, now, window_ms=seed % 4 * 7)
             sent.append(copy.state)
 
             assert copy.value(kind, now) == copy.expected(kind, now), (seed, now)
@@ -177,12 +183,13 @@ def test_a_counter_that_is_deleted_and_reused_does_not_grow() -> None:
 
 
 @pytest.mark.parametrize("increment", [(convergent.increment, 4), (convergent.increment_once, 4, b"id")])
-def test_an_increment_inherits_the_latest_expiry_of_a_counter_that_was_created_concurrently(increment) -> None:
+def test_an_increment_inherits_the_latest_expiry_of_a_stored_counter_without_lifetimes(increment) -> None:
     early, late, copy = Copy(), Copy(), Copy()
     early.apply(convergent.increment, 1, expires_ms=10)
     late.apply(convergent.increment, 2, expires_ms=20)
     copy.receive(early)
     copy.receive(late)
+    copy.record = Record(copy.record.clock, tuple(each for each in copy.record.siblings if not each.tombstone))
 
     copy.apply(*increment, expires_ms=30)
 

@@ -129,9 +129,9 @@ def test_a_put_replaces_an_expired_value() -> None:
     assert not SIBLINGS.is_dead(record, node.wall_ms)
 
 
-def test_a_retried_put_keeps_the_expiry_of_its_first_attempt() -> None:
+def test_a_put_keeps_the_expiry_of_the_retry_that_has_stored_its_receipt() -> None:
     node = LoneNode()
-    first = expires_ms(node.submit(put(1, w=1, ttl_ms=500)))  # type: ignore[arg-type]
+    first = expires_ms(node.submit(put(1, w=1, ttl_ms=500, attempt=2)))  # type: ignore[arg-type]
     pass_ms(node, 100)
 
-    assert expires_ms(node.submit(put(1, w=1, ttl_ms=500, attempt=2))) == first  # type: ignore[arg-type]
+    assert expires_ms(node.submit(put(1, w=1, ttl_ms=500, attempt=3))) == first  # type: ignore[arg-type]

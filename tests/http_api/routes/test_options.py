@@ -4,15 +4,14 @@ import asyncio
 import itertools
 
 import pytest
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 from support.asgi import Http
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo.admin.json_values import encode_context
 from zdynamo.client.base import DEADLINE_MS
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.protocol.client import KEEP_TTL, DescribeCluster, Refused
-from zdynamo.protocol.levels import NEWEST
+from zdynamo.protocol.client import KEEP_TTL, Refused
 
 TIMEOUT_MS = 50_000  # Far above the default, so that the remaining time shows which of them applied.
 
@@ -28,8 +27,6 @@ def node():
     """Yield a node that refuses every request for a bucket."""
 
     def respond(request):
-        if isinstance(request, DescribeCluster):
-            return replace(cluster.answer(request), level=NEWEST)
         return Refused(request.request, "recorded") if hasattr(request, "bucket") else cluster.answer(request)
 
     cluster = ScriptedCluster()
