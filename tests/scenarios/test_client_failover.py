@@ -3,9 +3,10 @@
 from functools import partial
 
 import pytest
-from support.client_traffic import Traffic, put
+from support.client_traffic import Traffic, get, put
 
 from zdynamo.protocol.client import Get, Put
+from zdynamo.simulation.network import between
 from zdynamo.testkit import simulate
 
 
@@ -95,6 +96,22 @@ def test_a_client_beside_an_owner_without_a_quorum_uses_the_node_that_bridges_th
     client.put("0", "v", bucket="exact")
 
     assert client.get("0", bucket="exact").value == "v"
+
+
+@pytest.mark.parametrize("nodes", [9, 16, pytest.param(24, marks=pytest.mark.slow)])
+def test_a_client_finds_the_only_node_that_reaches_a_quorum_although_it_is_the_farthest(nodes):
+    sim = cluster(nodes)
+    near, *far = sim.owners("0")
+    *others, bridge = sorted({*sim.names} - {near, *far})
+    client = Traffic(sim)
+    client.round_trips_ms[bridge] = 40
+    client.run(partial(put, w=3), for_ms=1)
+    sim.simulation.network.cut |= between([near, *others[::2]], [*far, *others[1::2]])
+    sim.run(3_000)
+
+    results = client.run(partial(get, r=3, pr=3), for_ms=1)
+
+    assert (results.failures, client.targets(Get)[bridge]) == ([], 1)
 
 
 def test_a_lock_is_kept_while_its_first_owner_is_isolated():

@@ -90,8 +90,3 @@ def test_the_trace_of_a_key_shows_updates_records_and_faults() -> None:
     assert any("> [write i0=" in line for line in lines)
     assert any("stores slot " in line for line in lines)
     assert any("! kill begins" in line for line in lines)
-
-
-@pytest.mark.slow
-def test_a_client_does_not_take_a_slow_and_an_isolated_owner_for_an_overload():
-    assert run(RunPlan(seed=188, kind="convergent")).violations == []

@@ -16,7 +16,8 @@ first of these rules that matches. Rules 1 to 3 match only if the second node is
 6. Otherwise, it stays.
 
 A retry after a missed quorum needs a token, unless it is the first or leaves an unhealthy node. A call that fails fast
-needs none either, because it would otherwise be retried until its deadline.
+needs none either, because it would otherwise be retried until its deadline. Because a single node may bridge a network
+partition, the owners are followed by the nodes that have lost the fewest of them.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 """
@@ -44,7 +45,9 @@ FAST_SHARE = 0.25  # A node is fast if it serves calls in this part of the time 
 SILENT_SHARE = 0.4  # Well above `QUEUEING_SHARE`, because an overloaded node can serve its whole queue in one turn.
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
-MISSED_QUORUM_NODES_MAX = 8  # After this many nodes have missed the quorum, the call fails.
+# A search that needs no tokens ends after this many nodes have missed the quorum. If more nodes are untried, the budget
+# may not cover them, so all are asked which peers they reach.
+MISSED_QUORUM_NODES_MAX = 8
 BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
 BACKOFF_MAX_MS = 200
 REMAINING_MS_MIN = 5  # Minimum remaining time for a retry.
@@ -168,11 +171,16 @@ class Failover:
         A node that is reported as down must first respond to a probe, because an unanswered attempt would turn a
         definite failure into an unknown outcome. The call waits briefly for that, and for pending connections.
         """
-        if len(call.tried) >= MISSED_QUORUM_NODES_MAX:
+        if len(call.tried) >= MISSED_QUORUM_NODES_MAX and call.fails_fast(now_ms):
             return None
-        ranked = self._routes.ranked(self._routes.owners(call.request), call.policy.first_node, call.tried)
+        owners = self._routes.owners(call.request)
+        ranked = self._routes.ranked(owners, call.policy.first_node, call.tried)
         untried = [link for link in ranked if link not in call.tried]
         responsive = [link for link in untried if link.up and not link.is_unresponsive]
+        responsive.sort(key=lambda link: link not in owners and sum(each.address in link.lost_peers for each in owners))
+        if len(responsive) > MISSED_QUORUM_NODES_MAX and responsive[0] not in owners:
+            for link in responsive:
+                self._health.request_view(link, now_ms)
         began_ms = call.due_ms - call.deadline_ms
         other = next((link for link in responsive if link.is_healthy or link.received_at_ms >= began_ms), None)
         if other is None:
