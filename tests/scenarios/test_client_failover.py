@@ -112,6 +112,7 @@ def test_a_client_finds_the_only_node_that_reaches_a_quorum_although_it_is_the_f
     results = client.run(partial(get, r=3, pr=3), for_ms=1)
 
     assert (results.failures, client.targets(Get)[bridge]) == ([], 1)
+    assert len(client.targets(Get)) <= 9, "a larger cluster needs no more attempts"
 
 
 def test_a_lock_is_kept_while_its_first_owner_is_isolated():
