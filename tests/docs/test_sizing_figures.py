@@ -24,7 +24,7 @@ def saved_result(name):
 
 def stated_number(before, after):
     """Return the number that the sizing page has between two phrases."""
-    words = " ".join(SIZING.read_text().split())
+    words = " ".join(SIZING.read_text().replace("[", "").split())
     [number] = re.findall(rf"{re.escape(before)} (\d+) {re.escape(after)}", words)
     return int(number)
 
@@ -46,7 +46,7 @@ def test_a_request_that_arrives_alone_costs_many_times_as_much(operation):
 def test_three_nodes_use_about_half_a_core_at_the_stated_rate():
     healthy = [row for row in saved_result("service-level").results if row.work == "healthy"]
 
-    assert f"half a core at\n[{round(median(row.ops_s for row in healthy), -1):.0f} requests" in SIZING.read_text()
+    assert stated_number("half a core at", "requests") == round(median(row.ops_s for row in healthy), -1)
     assert 0.3 < median(row.node_cores for row in healthy) < 0.7
 
 

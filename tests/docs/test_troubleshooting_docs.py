@@ -1,4 +1,4 @@
-"""The messages and events in docs/operations and the changelog exist in the code."""
+"""The messages and events in docs/operations exist in the code."""
 
 import ast
 import re
@@ -8,7 +8,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
-PROCEDURES = [*sorted(ROOT.glob("docs/operations/*.md")), ROOT / "CHANGELOG.md"]
+PROCEDURES = sorted(ROOT.glob("docs/operations/*.md"))
 HEADINGS = re.findall(r"^### (.+)$", PAGE, re.MULTILINE)
 SYMPTOM = re.compile(r"[A-Z]")  # Other headings quote a message.
 PIECE_MIN = 4  # Shorter fragments match too much.
@@ -58,7 +58,7 @@ def test_the_page_quotes_messages() -> None:
 
 @pytest.mark.parametrize("page", PROCEDURES, ids=lambda page: page.name)
 def test_every_event_and_setting_that_is_named_exists(page: Path) -> None:
-    text = page.read_text().partition("\n### Aliases\n")[0]  # The rest of the changelog lists the names of release 0.1.
+    text = page.read_text()
     events = set(
         re.findall(r"^\| `([a-z.\d_]+)` \| \w+ \|", (ROOT / "docs" / "reference" / "logs.md").read_text(), re.MULTILINE)
     )

@@ -1,19 +1,13 @@
-"""`tools/bench.py service-level` and `overload`: their figures, the section of the page, and small runs."""
-
-import sys
+"""`tools/bench.py service-level`: its figures, the section of the page, and a small run."""
 
 import pytest
-from benchmarks.open_loop import overload, service_level, targets
+from benchmarks.open_loop import service_level, targets
 from benchmarks.open_loop.clients import Usage, summarize
-from benchmarks.open_loop.counting_node import WITHOUT_MAJORITY
 from benchmarks.open_loop.worker import AttemptCounter, Call, Trace
 from benchmarks.sections.service_level import render
-from harness.cluster import kill, node_status
-from harness.cpu_limit import Quota
 from harness.runner import parse_options, to_document
 from msgspec.structs import asdict, replace
 
-from zdynamo import Client
 from zdynamo.console import WrongUsage
 from zdynamo.protocol.client import DescribeNode, Put
 
@@ -22,9 +16,6 @@ JOIN = service_level.Row(
     **FIGURES, system="zdynamo", work="join", keys=9, ops_s=500, state="done", undisturbed_p50_ms=1,
     undisturbed_p99_ms=2,
 )  # fmt: skip
-DOUBLE_LOAD = overload.Row(
-    **FIGURES, system="zdynamo", nodes=3, work="steady", load=2, capacity_s=2, recovery_s=4, hints=7, without_majority=0
-)
 
 
 @pytest.fixture
@@ -57,19 +48,6 @@ def test_every_repetition_of_a_put_is_an_attempt_but_a_probe_is_not():
     assert counter.by_call() == [(1, 3)]
 
 
-def test_the_recovery_lasts_until_the_last_slow_or_failed_call():
-    calls = [Call(9, 12), Call(11, 11.1), Call(12, 14), Call(13, 13, "Overloaded"), Call(14, 14.1)]
-
-    assert [overload.recovery_time(calls[:count], since_s=10) for count in (2, 3, 5)] == [0, 2, 3]
-
-
-def test_a_quota_saves_only_one_period_and_keeps_its_debt():
-    quota = Quota(0.1, now_s=0, used_s=5)
-
-    assert quota.refill(now_s=60, used_s=5) == pytest.approx(0.01)
-    assert quota.refill(now_s=61, used_s=6) == pytest.approx(-0.89)
-
-
 def test_only_this_checkout_must_meet_the_service_level_but_all_must_begin_the_work():
     bad = replace(JOIN, state="waiting", p999_ms=300, errors={"Overloaded": 2})
 
@@ -77,13 +55,6 @@ def test_only_this_checkout_must_meet_the_service_level_but_all_must_begin_the_w
     assert len(list(service_level.find_problems(bad))) == 3
     assert list(service_level.find_problems(replace(bad, system="zdynamo 0.7"))) == [
         "join: zdynamo 0.7 did not begin the work within 1 s"
-    ]
-
-
-def test_an_overload_that_does_not_saturate_the_nodes_is_reported():
-    assert list(overload.find_problems(DOUBLE_LOAD, cores=0.1)) == []
-    assert list(overload.find_problems(DOUBLE_LOAD, cores=0.2)) == [
-        "3 nodes used only 50% of their CPU limit at 200%: lower --cores"
     ]
 
 
@@ -120,29 +91,3 @@ def test_a_small_compaction_and_a_small_wave_complete_under_load(small_nodes):
 
     assert [(row["state"], row["failed"]) for row in rows] == [("done", 0)] * 2
     assert all(row["requests"] and row["loaded_s"] for row in rows)
-
-
-@pytest.mark.release
-def test_calls_wait_for_the_end_of_a_stall(small_nodes):
-    options = overload.Options(
-        work=["stall"], nodes=[3], cores=1, clients=1, capacity=100, keys=50, seconds=0.5, stall_seconds=1,
-        recovery_seconds=0.1,
-    )  # fmt: skip
-
-    (row,) = overload.run(options).rows
-
-    assert row.p99_ms > 500
-    assert row.attempts >= 1
-    assert row.without_majority == 0
-
-
-@pytest.mark.release
-def test_writes_without_a_majority_of_their_owners_are_counted(small_nodes):
-    with overload.started(sys.executable, nodes=4, keys=0) as cluster, Client(cluster.addresses[0]) as client:
-        for child in cluster.children[2:]:
-            kill(child)
-
-        client.put_many({f"key-{number}": b"" for number in range(40)}, deadline_ms=30_000)
-
-        counted = sum(node_status(child).counters.get(WITHOUT_MAJORITY, 0) for child in cluster.children[:2])
-    assert counted > 0

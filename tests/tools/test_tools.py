@@ -4,16 +4,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from benchmarks import balance, batch, bookkeeping, memory, scale, throughput
-from benchmarks.rebalance import drain, grow, refill
-from benchmarks.work import calls
+from benchmarks import balance, memory, scale, throughput
 from fault_tests import detection
 from fault_tests.floods.garbage import GarbageFlood
 from fault_tests.floods.overload import OverloadPlan, overload
 from harness.cluster import KillableCluster
 
 from zdynamo.admin.rpc import topology_of
-from zdynamo.devtools.load import LoadGenerator, Measurement
+from zdynamo.devtools.load import LoadGenerator
 from zdynamo.devtools.local_cluster import Child
 
 
@@ -50,14 +48,6 @@ def test_throughput_is_compared_with_bare_pyzmq(cluster: KillableCluster) -> Non
     assert (row.errors, row.ratio) == (0, round(row.ops_s / row.ceiling_ops_s, 4))
 
 
-@pytest.mark.release
-def test_batch_benchmark_compares_batched_and_single_calls() -> None:
-    rows = batch.run(batch.Options(in_flight=[2], seconds=0.2, rounds=1, value_bytes=10)).results
-
-    assert [(row.op, row.in_flight, row.errors) for row in rows] == [("get", 2, 0), ("put", 2, 0)]
-    assert all(row.single_keys_s > 0 and row.many_keys_s > 0 and row.of_bare > 0 for row in rows)
-
-
 @pytest.mark.slow
 def test_kills_are_detected_in_time() -> None:
     verdict = detection.run(detection.Options(kills=3, nodes=4))
@@ -92,52 +82,6 @@ def test_marking_a_live_node_down_counts_as_a_false_positive(tmp_path: Path) -> 
         "2026-01-01T00:00:12Z a: member.down c", "2026-01-01T00:00:14Z a: member.unreachable b",
     ]  # fmt: skip
     assert (verdict.stalls, verdict.suspicions) == (1, 0)
-
-
-@pytest.mark.release
-def test_drain_delivers_all_hints_under_load() -> None:
-    verdict = drain.run(drain.Options(keys=1_000, seconds=0.5))
-
-    assert (verdict.errors, verdict.missing) == ({}, 0)
-    assert verdict.held_most >= 1_000
-
-
-@pytest.mark.release
-def test_refill_restores_identical_records_under_load() -> None:
-    verdict = refill.run(refill.Options(keys=1_000, seconds=0.6, round_s=0.3))
-
-    assert [problem for problem in verdict.problems if "throughput" not in problem] == []
-    assert set(verdict.records.values()) == {1_000}
-
-
-@pytest.mark.release
-def test_grow_measures_joins_with_and_without_load() -> None:
-    verdict = grow.run(grow.Options(keys=1_000, seconds=0.6, round_s=0.3))
-
-    assert [problem for problem in verdict.problems if "throughput" not in problem] == []  # what depends on the machine
-    assert 650 < verdict.records < 850
-
-
-def test_drain_accumulates_request_errors() -> None:
-    verdict = drain.Result(3, 1)
-
-    for _ in range(2):
-        drain.record_errors(Measurement("put", 1, 0.0, 0.0, 0.0, 1, {"no answer": 3}), verdict)
-
-    assert verdict.errors == {"no answer": 6}
-
-
-@pytest.mark.release
-def test_bookkeeping_measures_every_operation() -> None:
-    assert all(us > 0 for us in bookkeeping.run(bookkeeping.Options(rounds=1)).values())
-
-
-def test_calls_are_counted_on_every_thread_of_a_put() -> None:
-    by_thread = calls.run(calls.Options(operations=10))["thread"]
-
-    threads = "client: caller", "client: I/O", "coordinator: process", "replica 1: process", "replica 2: process"
-    assert all(by_thread[thread]["put"] > 0 for thread in threads)
-    assert by_thread["all nodes: router"] == {"put": 0, "get": 0}
 
 
 def test_token_ring_assigns_the_next_distinct_present_nodes() -> None:

@@ -118,14 +118,6 @@ def put_expiring(cluster: KillableCluster, count: int, *, at_s: float, value_byt
             _put_batch(client, values, ttl_ms=ttl_ms)
 
 
-def put_keys(cluster: KillableCluster, count: int, value_bytes: int = 100) -> None:
-    """Store the first `count` keys in a running cluster of any size. Raises: ClusterFailed."""
-    with Client(*cluster.addresses, deadline_ms=PUT_DEADLINE_MS) as client:
-        for first in range(0, count, PUT_BATCH):
-            values = {key_name(number).decode(): os.urandom(value_bytes) for number in range(first, count)[:PUT_BATCH]}
-            _put_batch(client, values, ttl_ms=0)
-
-
 def _put_batch(client: Client, values: dict[str, bytes], *, ttl_ms: int) -> None:
     for result in client.put_many(values, bucket=BUCKET, ttl_ms=ttl_ms, return_exceptions=True).values():
         if isinstance(result, Exception):

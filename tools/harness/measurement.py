@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Literal, TypeVar
 
-from harness.cluster import KillableCluster
 from harness.output import track
 from harness.runner import non_negative
 from zdynamo.devtools.load import LoadGenerator, Measurement
@@ -41,10 +40,6 @@ def percentile(values: Iterable[float], share: float) -> float:
     """Return the value below which `share` of the values lie, or 0 if there are none. `share` must be below 1."""
     ordered = sorted(values) or [0.0]
     return ordered[int(len(ordered) * share)]
-
-
-def load_generator(cluster: KillableCluster, keys: int = 10_000, value_bytes: int = 100) -> LoadGenerator:
-    return LoadGenerator(cluster.topology(), keys=keys, value_bytes=value_bytes)
 
 
 def measure_without_errors(load: LoadGenerator, op: str, in_flight: int, seconds: float) -> Measurement:

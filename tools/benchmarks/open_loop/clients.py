@@ -1,10 +1,10 @@
-"""Controls client processes, and reduces their calls and the machine's CPU time to figures."""
+"""Controls a client process, and reduces its calls and the machine's CPU time to figures."""
 
 import os
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from subprocess import PIPE, Popen
 
 import msgspec
@@ -13,13 +13,12 @@ from harness.machine import read_busy_seconds
 from harness.measurement import percentile
 from harness.resources import cpu_seconds
 from msgspec import Struct
-from msgspec.structs import replace
 
 from benchmarks.open_loop.worker import Phase, Plan, Trace
 from benchmarks.systems.remote import TOOLS
 from benchmarks.systems.system import SystemFailed
 
-IN_FLIGHT = 256  # Of all processes together, while the capacity is measured.
+IN_FLIGHT = 256  # While the capacity is measured.
 
 
 class Usage(Struct):
@@ -50,37 +49,27 @@ class Interval(Struct, kw_only=True):
     stolen_cores: float  # By the hypervisor.
 
 
-class Clients:
-    """Connected client processes, which share a load equally."""
+class LoadClient:
+    """A connected client process."""
 
-    def __init__(self, processes: Sequence[Popen[bytes]]) -> None:
-        self._processes = processes
+    def __init__(self, process: Popen[bytes]) -> None:
+        self._process = process
 
     def offer(self, *, rate: float = 0.0, in_flight: int = 0) -> None:
         """Replace the load with a number of requests per second, or of calls in flight."""
-        count = len(self._processes)
-        now_s = time.monotonic()
-        for number, process in enumerate(self._processes):
-            assert process.stdin
-            start_s = now_s + number / rate if rate else now_s
-            process.stdin.write(msgspec.json.encode(Phase(start_s, rate / count, in_flight // count)) + b"\n")
-            process.stdin.flush()
+        assert self._process.stdin
+        self._process.stdin.write(msgspec.json.encode(Phase(time.monotonic(), rate, in_flight)) + b"\n")
+        self._process.stdin.flush()
 
     def read_usage(self, nodes: Sequence[Popen[bytes]]) -> Usage:
-        clients_s = sum(_cpu_s(self._processes).values())
+        clients_s = sum(_cpu_s([self._process]).values())
         return Usage(time.monotonic(), clients_s, _cpu_s(nodes), read_busy_seconds(), psutil.cpu_times().steal)
 
     def finish(self) -> Trace:
         """End the load, and return all calls once they have ended. Raises: SystemFailed."""
-        for process in self._processes:
-            assert process.stdin
-            process.stdin.close()
-        merged = Trace()
-        for process in self._processes:
-            trace = msgspec.json.decode(_read_line(process), type=Trace)
-            merged.calls += trace.calls
-            merged.attempts += trace.attempts
-        return merged
+        assert self._process.stdin
+        self._process.stdin.close()
+        return msgspec.json.decode(_read_line(self._process), type=Trace)
 
     def measure_capacity(self, seconds: float) -> float:
         """Return the goodput with `IN_FLIGHT` calls in flight, after a warm-up, and finish. Raises: SystemFailed."""
@@ -95,20 +84,16 @@ class Clients:
 
 
 @contextmanager
-def running_clients(python: str, plan: Plan, count: int = 1) -> Iterator[Clients]:
-    """Start client processes with the zdynamo of the interpreter `python`. Raises: SystemFailed."""
+def running_client(python: str, plan: Plan) -> Iterator[LoadClient]:
+    """Start a client process with the zdynamo of the interpreter `python`. Raises: SystemFailed."""
     environment = os.environ | {"PYTHONPATH": str(TOOLS)}
-    with ExitStack() as stack:
-        processes = []
-        for seed in range(count):
-            argument = msgspec.json.encode(replace(plan, seed=seed)).decode()
-            command = [python, "-P", "-m", "benchmarks.open_loop.worker", argument]
-            process = stack.enter_context(Popen(command, env=environment, stdin=PIPE, stdout=PIPE, process_group=0))
-            stack.callback(process.kill)
-            processes.append(process)
-        for process in processes:
+    command = [python, "-P", "-m", "benchmarks.open_loop.worker", msgspec.json.encode(plan).decode()]
+    with Popen(command, env=environment, stdin=PIPE, stdout=PIPE, process_group=0) as process:
+        try:
             _read_line(process)
-        yield Clients(processes)
+            yield LoadClient(process)
+        finally:
+            process.kill()
 
 
 def summarize(trace: Trace, first: Usage, last: Usage) -> Interval:

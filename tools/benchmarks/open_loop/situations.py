@@ -3,9 +3,8 @@
 from collections.abc import Callable
 from typing import Literal
 
-from harness.cluster import REQUEST_MS, KillableCluster, description_of, kill, layout_at, node_status
+from harness.cluster import REQUEST_MS, KillableCluster, description_of, kill, layout_at, node_status, owners_at
 
-from benchmarks.rebalance.grow import is_rebalanced
 from zdynamo.admin.rpc import ask
 from zdynamo.devtools.local_cluster import ClusterFailed
 from zdynamo.protocol.client import Compact, CompactionProgress
@@ -56,9 +55,18 @@ def start_join(cluster: KillableCluster) -> Observe:
         layout = layout_at(joiner)
         if layout is None or layout.number <= before:
             return "waiting"
-        return "done" if layout.step == "rest" and is_rebalanced(cluster) else "running"
+        return "done" if layout.step == "rest" and _is_rebalanced(cluster) else "running"
 
     return observe
+
+
+def _is_rebalanced(cluster: KillableCluster) -> bool:
+    """Return True if rebalancing onto exactly the running nodes is complete and former owners have cleaned up."""
+    running = [child for child in cluster.children if child.ended is None]
+    statuses = [description_of(child) for child in running]
+    if any(each is None or each.counters.get("partitions.left_over") for each in statuses):
+        return False
+    return all(owners_at(child) == {each.name for each in running} for child in running)
 
 
 def start_refill(cluster: KillableCluster) -> Observe:

@@ -35,7 +35,6 @@ Request = Callable[[bool, bytes], Awaitable[str]]  # Takes `is_put` and a key, a
 class Plan(Struct):
     addresses: list[str]
     keys: int
-    seed: int = 0
 
 
 class Phase(Struct):
@@ -96,7 +95,7 @@ class Sender:
         self._request = request
         self._keys = plan.keys
         self._tasks = tasks
-        self._random = random.Random(plan.seed)
+        self._random = random.Random(0)
         self._is_put = cycle((False, True))
         self._phases: list[Phase] = []
 

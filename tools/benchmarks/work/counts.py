@@ -96,7 +96,7 @@ def run(options: Options) -> Result:
 
 def measure(workload: Workload) -> Meter:
     """Count one request for each key, in a new cluster that stores them. Raises: ClusterFailed, RequestError."""
-    meter = Meter("opcode")
+    meter = Meter()
     with lockstep(workload.durability) as cluster:
         writer = cluster.connect()
         cluster.complete(writer.put(key, VALUE, bucket=workload.bucket) for key in workload.keys)

@@ -1,11 +1,11 @@
-"""Counts the bytecodes or calls of zdynamo's own functions."""
+"""Counts the bytecodes of zdynamo's own functions."""
 
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any, Literal, NamedTuple
+from typing import Any, NamedTuple
 
 import zdynamo
 
@@ -28,30 +28,27 @@ class Function(NamedTuple):
 class Meter:
     """The work of a lockstep cluster. Libraries are excluded, so that their versions do not affect it."""
 
-    def __init__(self, event: Literal["opcode", "call"]) -> None:
-        self._event = event
-        self.events = defaultdict[Thread, Counter[Function]](Counter)
+    def __init__(self) -> None:
+        self.bytecodes = defaultdict[Thread, Counter[Function]](Counter)
         self.turns = Counter[str]()  # By the thread's name.
         self.peer_frames = 0
         self.client_frames = 0  # Sent by clients.
 
     def run(self, thread: Thread, turn: Callable[[], object]) -> None:
         """Run and count one iteration of an event loop."""
-        counted = self._event
-        functions: list[Function] = []  # One for each event.
+        functions: list[Function] = []  # One for each bytecode.
 
-        def on_call(frame: FrameType, event: str, _: object) -> Any:
+        def on_call(frame: FrameType, _event: str, _: object) -> Any:
             if not frame.f_code.co_filename.startswith(PACKAGE):
                 return None
             function = _function_of(frame.f_code)
 
             def on_event(_frame: FrameType, event: str, _: object) -> None:
-                if event == counted:
+                if event == "opcode":
                     functions.append(function)
 
-            frame.f_trace_opcodes = counted == "opcode"
+            frame.f_trace_opcodes = True
             frame.f_trace_lines = False
-            on_event(frame, event, None)
             return on_event
 
         previous = sys.gettrace()
@@ -60,12 +57,13 @@ class Meter:
             turn()
         finally:
             sys.settrace(previous)
-        self.events[thread].update(functions)
+        self.bytecodes[thread].update(functions)
         self.turns[thread.name] += 1
 
     def by_function(self, *, of_clients: bool) -> Counter[Function]:
-        """Return the events of all clients, or of all nodes."""
-        return sum((each for thread, each in self.events.items() if (thread.owner == CLIENT) == of_clients), Counter())
+        """Return the bytecodes of all clients, or of all nodes."""
+        counts = (each for thread, each in self.bytecodes.items() if (thread.owner == CLIENT) == of_clients)
+        return sum(counts, Counter())
 
 
 def _function_of(code: CodeType) -> Function:

@@ -1,1 +1,0 @@
-"""Benchmarks of background data transfers and their effect on clients."""
