@@ -1,10 +1,12 @@
 """No command accepts an empty or a second value where it selects a cluster, node, bucket or file."""
 
+import json
 from collections.abc import Iterator
 
 import pytest
 import typer
 from support.cli import as_text, zdynamo
+from support.ipc_cluster import ipc_cluster
 
 from zdynamo.cli.main import app
 from zdynamo.config.loading import load
@@ -92,3 +94,14 @@ def test_an_empty_data_directory_is_refused_in_the_environment_and_in_a_file(tmp
     for path, environment in ((None, {"ZDYNAMO_NODE_DATA": " "}), (tmp_path / "node.toml", {})):
         with pytest.raises(ConfigError, match="specify the data directory"):
             load(path, environment, {})
+
+
+def test_commands_read_zdynamo_address_unless_zdynamo_nodes_is_set() -> None:
+    with ipc_cluster(1) as cluster:
+        address = cluster.address("a")
+
+        alone = zdynamo("status", "--json", ZDYNAMO_ADDRESS=address)
+        overridden = zdynamo("status", "--json", ZDYNAMO_ADDRESS="invalid", ZDYNAMO_NODES=address)
+
+    for done in (alone, overridden):
+        assert [(node["name"], node["reachable"]) for node in json.loads(done.stdout)] == [("a", True)]

@@ -1,4 +1,4 @@
-"""The examples and installed clients of each release work against the current code. Only addresses are replaced."""
+"""The examples and installed client of the previous release work with the current code, at other addresses."""
 
 import json
 import os
@@ -8,39 +8,33 @@ import sys
 from pathlib import Path
 
 import pytest
-from harness.releases import COMMITS, PREVIOUS, ROOT, build_release
+from harness.releases import PREVIOUS, build_release
 from server.test_docs_examples import run as run_python_example
 from support.cli import ENVIRONMENT, WITHOUT_OTHER_PLUGINS
 from support.deadlines import SETUP_MS
 from support.ipc_cluster import ipc_cluster
 from support.local import local
-from support.selection import split
 
 from zdynamo import Client
 from zdynamo.devtools.local_cluster import free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # The first test builds the release.
 
-NODE_VARIABLES = {"0.1": "ZDYNAMO_ADDRESS"}
-GUIDES = {  # The pages of 0.1 and 0.2 that have moved, and the pages that replace them from 0.3 on.
-    "docs/client.md": ["docs/guide/python.md"],
-    "docs/http.md": ["docs/guide/http.md"],
-    "docs/pytest.md": ["docs/guide/testing.md"],
-    "docs/testing.md": [f"docs/guide/{name}.md" for name in ("buckets", "linearizable", "types", "watch")],
-}
+GUIDES = ("python", "buckets", "linearizable", "types", "watch")
+PYTHON_PAGES = ["README.md", "docs/consistency.md", "docs/quickstart.md", *(f"docs/guide/{name}.md" for name in GUIDES)]
 DJANGO_SETTINGS = "SECRET_KEY = 'test'\nINSTALLED_APPS = ['django.contrib.auth', 'django.contrib.contenttypes']"
 # The commands of these blocks print process-specific tables, or stop a node.
 INTERACTIVE = re.compile(r"^\$ (zdynamo members|kill ).*", re.DOTALL | re.MULTILINE)
 
 
-@pytest.fixture(params=split(COMMITS, every_change=[PREVIOUS]))
-def release(request):
-    return build_release(request.param)
+@pytest.fixture
+def release():
+    return build_release(PREVIOUS)
 
 
 @pytest.fixture
 def cluster():
-    settings = {"ZDYNAMO_CLUSTER_PARTITIONS": "16", "ZDYNAMO_STORAGE_DISK_FREE_MIN": "0", "ZDYNAMO_COMPAT": "0.1"}
+    settings = {"ZDYNAMO_CLUSTER_PARTITIONS": "16", "ZDYNAMO_STORAGE_DISK_FREE_MIN": "0"}
     with local("--memory", "--port", str(free_ports(3)), http=True, **settings) as started:
         yield started
 
@@ -55,8 +49,7 @@ def run(*command, cwd=None, **variables):
 
 def examples(release, page, language, cluster=None):
     """Return the code blocks of a release's page, with the ports of the test cluster."""
-    pages = [page] if (release.source / page).exists() else GUIDES[page]
-    text = "".join((release.source / each).read_text() for each in pages)
+    text = (release.source / page).read_text()
     if cluster:
         first = int(cluster.addresses[0].rpartition(":")[2])
         text = re.sub(r"\b74([012]\d)\b", lambda port: str(first + int(port[1])), text)
@@ -70,9 +63,7 @@ def without_wording(output):
     return re.sub(r'"message":"(\\.|[^"])*"', "", output).replace("\n", "")
 
 
-@pytest.mark.parametrize(
-    "page", ["README.md", *(f"docs/{name}.md" for name in ("client", "consistency", "quickstart", "testing"))]
-)
+@pytest.mark.parametrize("page", PYTHON_PAGES)
 def test_the_python_examples_return_the_documented_values(release, page, zdynamo_cluster):
     names, clients = {"cluster": zdynamo_cluster}, set()
 
@@ -88,85 +79,26 @@ def test_the_python_examples_return_the_documented_values(release, page, zdynamo
 
 
 def test_the_pytest_examples_pass(release, tmp_path):
-    for block in examples(release, "docs/pytest.md", "python"):
+    for block in examples(release, "docs/guide/testing.md", "python"):
         (tmp_path / block.split()[1]).write_text(block)  # The first line is a comment with the file name.
     (tmp_path / "site_settings.py").write_text(DJANGO_SETTINGS)
-    django = ["-ppytest_django.plugin", "--ds=site_settings"] if (tmp_path / "test_django.py").exists() else []
+    django = ["-ppytest_django.plugin", "--ds=site_settings"]
 
     output = run(sys.executable, "-m", "pytest", *WITHOUT_OTHER_PLUGINS, *django, cwd=tmp_path).stdout
 
     assert " passed" in output and " skipped" not in output
 
 
-@pytest.mark.parametrize(
-    "flags",
-    ["", "-p zdynamo.pytest_plugin", "-p no:zdynamo", "--disable-plugin-autoload"],
-)
-def test_the_plugin_loads_once_under_its_name_of_0_1(flags, tmp_path):
-    (tmp_path / "conftest.py").write_text('pytest_plugins = ["zdynamo.pytest_plugin"]')
-    (tmp_path / "test_seed.py").write_text("def test_seed(zdynamo_seed): assert zdynamo_seed < 2")
-
-    done = run("pytest", *WITHOUT_OTHER_PLUGINS, "-Werror", "--zdynamo-seeds=2", *flags.split(), cwd=tmp_path)
-
-    assert "2 passed" in done.stdout
-
-
-@pytest.mark.parametrize("page", ["docs/quickstart.md", "docs/http.md"])
+@pytest.mark.parametrize("page", ["docs/quickstart.md", "docs/guide/http.md"])
 def test_the_shell_examples_print_the_documented_output(release, page, cluster, tmp_path):
     lines = "".join(INTERACTIVE.sub("", block) for block in examples(release, page, "bash", cluster)).splitlines()
     script = "\n".join(line.removeprefix("$ ") for line in lines if line.startswith("$ "))
     script = script.replace("zdynamo get list\n", "zdynamo get list && exit 1\n", 1)  # The key has siblings.
     expected = without_wording("".join(line for line in lines if not line.startswith("$ ")))
-    variable = NODE_VARIABLES.get(release.version, "ZDYNAMO_NODES")
 
-    output = without_wording(run("bash", "-ec", script, cwd=tmp_path, **{variable: cluster.addresses[0]}).stdout)
+    output = without_wording(run("bash", "-ec", script, cwd=tmp_path, ZDYNAMO_NODES=cluster.addresses[0]).stdout)
 
     assert re.fullmatch(re.escape(expected).replace(r"\.\.\.", r"[\w-]*"), output), f"{expected}\n{output}"
-
-
-GROUPED_PROGRAM = """
-import sys, zdynamo
-
-with zdynamo.Client(sys.argv[1], deadline_ms=30_000) as db:
-    for bucket in ("orders", "exact"):
-        keys = sorted(db.keys(prefix="g/", bucket=bucket))
-        for key in keys:
-            found = db.get(key, bucket=bucket)
-            db.put(key, found.value + 1, bucket=bucket, if_context=found.context)
-        db.delete(keys[0], bucket=bucket)
-    for key in keys:
-        with db.lock(key + b"/lock", bucket="exact"):
-            db.counter_add(key, 2, bucket="counts")
-    watches = [db.watch(key, bucket="orders") for key in keys[1:]] + [db.watch(prefix="g/", bucket="orders")]
-    for watch in watches:
-        next(event for event in watch if event.type == "synced")
-    db.put_many(dict.fromkeys(keys[1:], 3), bucket="orders")
-    assert [next(iter(watch)).value for watch in watches] == [3] * len(watches)
-"""
-
-
-@pytest.mark.release
-def test_release_0_4_uses_grouped_buckets_but_cannot_back_them_up(tmp_path):
-    release = build_release("0.4")
-    keys = [b"g/%d" % number for number in range(10)]
-    settings = {"ZDYNAMO_CLUSTER_PARTITIONS": "16", "ZDYNAMO_STORAGE_DISK_FREE_MIN": "0"}
-    with (
-        local("--memory", "--port", str(free_ports(4)), nodes=4, **settings) as cluster,
-        Client(node := cluster.addresses[0], deadline_ms=30_000) as db,
-    ):
-        db.create_bucket("orders", grouped=True, pr=2, pw=2)
-        db.create_bucket("exact", grouped=True, consistency="linearizable")
-        db.create_bucket("counts", grouped=True, conflict="counter", pr=2, pw=2)
-        for bucket in ("orders", "exact"):
-            db.put_many(dict.fromkeys(keys, 1), bucket=bucket)
-
-        run(release.python, "-c", GROUPED_PROGRAM, node)
-
-        for bucket, expected, value in (("orders", keys[1:], 3), ("exact", keys[1:], 2), ("counts", keys, 2)):
-            found = db.range("g/", bucket=bucket, limit=100)
-            assert {key: found[key].value for key in keys if key in found} == dict.fromkeys(expected, value)
-        with pytest.raises(AssertionError, match="cannot store grouped buckets"):
-            run(release.command, "backup", tmp_path / "backups", "--node", node)
 
 
 def test_the_installed_clients_and_commands_work_against_current_nodes(release, cluster):
@@ -177,7 +109,7 @@ def test_the_installed_clients_and_commands_work_against_current_nodes(release, 
 
     minimal = run(release.python, release.source / "docs" / "examples" / "minimal_client.py", node)
     assert minimal.stdout == "[b'hello']\n[b'hello again'] True []\n"
-    run(release.python, "-c", "\n".join(examples(release, "docs/client.md", "python", cluster)))
+    run(release.python, "-c", "\n".join(examples(release, "docs/guide/python.md", "python", cluster)))
     assert command("put only value --bucket old")["written"]
     assert command("get only --bucket old")["value"] == "value"
     assert command("keys --bucket old") == {"key": "only"}
@@ -188,8 +120,7 @@ def test_the_installed_clients_and_commands_work_against_current_nodes(release, 
     assert command("delete only --bucket old")["deleted"]
 
 
-@pytest.mark.release
-def test_a_dump_of_all_buckets_by_0_4_loads_into_an_empty_cluster(cluster, tmp_path):
+def test_its_dump_of_all_buckets_loads_into_an_empty_cluster(release, cluster, tmp_path):
     node, file, hour_ms = cluster.addresses[0], tmp_path / "dump", 3_600_000
     with Client(node, deadline_ms=SETUP_MS) as db:
         db.create_bucket("exact", consistency="linearizable", expiry_ms=hour_ms)
@@ -198,7 +129,7 @@ def test_a_dump_of_all_buckets_by_0_4_loads_into_an_empty_cluster(cluster, tmp_p
         db.put("ann", {"age": 1}, bucket="users")
         db.set_update("ann", add=["milk", 5], bucket="carts", ttl_ms=hour_ms)
     flags = ["--full-speed", f"--timeout-ms={SETUP_MS}"]
-    file.write_text(run(build_release("0.4").command, "dump", "--all", "--node", node, *flags).stdout)
+    file.write_text(run(release.command, "dump", "--all", "--node", node, *flags).stdout)
 
     with ipc_cluster(1, partitions=4) as target, target.client(deadline_ms=SETUP_MS) as db:
         assert target.run("load", str(file), *flags).stdout == "2 buckets created, 3 keys written\n"
@@ -206,21 +137,6 @@ def test_a_dump_of_all_buckets_by_0_4_loads_into_an_empty_cluster(cluster, tmp_p
         assert (exact.value, set(cart.value)) == (b"\xfe", {"milk", 5})
         assert exact.version and exact.expires_ms and cart.expires_ms
         assert db.get("ann", bucket="users").value == {"age": 1}
-
-
-@pytest.mark.release
-def test_the_dump_example_of_0_1_saves_a_file_that_the_current_one_loads(cluster, tmp_path):
-    old, current = (source / "docs" / "examples" / "dump.py" for source in (build_release("0.1").source, ROOT))
-    node, file = cluster.addresses[0], tmp_path / "dump"
-    with Client(node) as db:
-        db.put_many({"ann": 1, "bob": 2}, bucket="users")
-
-        assert "ZDYNAMO_COMPAT=0.1" in run(sys.executable, old, "save", node, "users", file).stderr
-        assert run(sys.executable, current, "save", node, "users", file).stdout == "2 keys\n"
-        assert run(sys.executable, old, "save", node, "users", file, ZDYNAMO_COMPAT="0.1").stdout == "2 keys\n"
-        run(sys.executable, current, "load", node, "copy", file)
-
-        assert db.get("bob", bucket="copy").value == 2
 
 
 def test_bench_compares_a_running_cluster_with_the_ceiling(cluster):
@@ -244,25 +160,14 @@ def on_disk(tmp_path):
     return start
 
 
-@pytest.mark.parametrize("version", split(list(COMMITS)[2:], every_change=[PREVIOUS]))
-def test_a_backup_that_an_earlier_release_takes_at_the_newest_level_is_restored(version, on_disk, tmp_path):
+def test_its_backup_of_current_nodes_is_restored(release, on_disk, tmp_path):
     with on_disk("original") as cluster, Client(*cluster.addresses) as db:
         db.create_bucket("stock", consistency="linearizable")
         db.put("milk", 7, bucket="stock")
         db.put("cart", ["milk"], w=3)
-        run(build_release(version).command, "backup", tmp_path / "backups", "--node", cluster.addresses[0])
+        run(release.command, "backup", tmp_path / "backups", "--node", cluster.addresses[0])
 
     run("zdynamo", "restore", tmp_path / "backups", "--data", tmp_path / "restored")
 
     with on_disk("restored") as cluster, Client(*cluster.addresses, deadline_ms=30_000) as db:
         assert (db.get("milk", bucket="stock").value, db.get("cart").value) == (7, ["milk"])
-
-
-@pytest.mark.release
-def test_the_backup_command_of_0_3_fails_if_its_backup_could_not_be_restored(on_disk, tmp_path):
-    with on_disk("original", ZDYNAMO_NODE_PRIORITY="1") as cluster:
-        command = [build_release("0.3").command, "backup", tmp_path / "backups", "--node", cluster.addresses[0]]
-        done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, check=False)
-
-    assert done.returncode and "cannot store node priorities: use zdynamo 0.4 or later" in done.stderr
-    assert not list(tmp_path.glob("backups/*/manifest.json"))

@@ -99,3 +99,7 @@ def test_a_mark_applies_only_to_the_marked_object() -> None:
 def test_an_object_that_cannot_be_marked_is_rejected_with_a_remedy() -> None:
     with pytest.raises(TypeError, match="wrap it in a Python function"):
         merge_function(max)
+
+
+def test_a_built_in_function_loads_under_the_module_name_that_old_layouts_store() -> None:
+    assert load_function("zdynamo.merges:union") is load_function("zdynamo.merge:union")

@@ -1,0 +1,53 @@
+"""The positional argument of `keys`, in both clients."""
+
+import asyncio
+
+import pytest
+from support.ipc_cluster import ipc_cluster
+
+from zdynamo.errors import ConfigError
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with ipc_cluster(1) as cluster:
+        for bucket, key in [("default", "users/1"), ("users", "ann"), ("users", "bob")]:
+            cluster.client().put(key, 1, bucket=bucket)
+        yield cluster
+
+
+@pytest.fixture
+def db(cluster):
+    with cluster.client() as client:
+        yield client
+
+
+@pytest.mark.parametrize(
+    ("first", "keywords", "expected"),
+    [
+        ("users", {}, [b"users/1"]),
+        (b"users", {}, [b"users/1"]),
+        ("users", {"prefix": "a"}, [b"ann"]),
+        ("users", {"prefix": b""}, [b"ann", b"bob"]),
+        ("b", {"bucket": "users"}, [b"bob"]),
+    ],
+)
+def test_it_is_the_prefix_unless_the_keyword_names_one(cluster, db, first, keywords, expected):
+    async def list_async():
+        async with cluster.async_client() as client:
+            return sorted([key async for key in client.keys(first, **keywords)])
+
+    assert sorted(db.keys(first, **keywords)) == asyncio.run(list_async()) == expected
+
+
+def test_two_prefixes_are_rejected(db):
+    with pytest.raises(TypeError, match="two prefixes"):
+        db.keys("a", prefix="b", bucket="users")
+
+
+def test_a_program_that_means_a_bucket_fails_instead_of_listing_a_prefix(db, monkeypatch):
+    monkeypatch.setenv("ZDYNAMO_COMPAT", "0.1")
+
+    with pytest.raises(ConfigError, match=r"call keys\(bucket='users'\)"):
+        db.keys("users")
+    assert sorted(db.keys(bucket="users")) == [b"ann", b"bob"]
