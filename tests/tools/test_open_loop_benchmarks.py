@@ -90,4 +90,4 @@ def test_a_small_compaction_and_a_small_wave_complete_under_load(small_nodes):
     rows = to_document(service_level.run(options))["results"]
 
     assert [(row["state"], row["failed"]) for row in rows] == [("done", 0)] * 2
-    assert all(row["requests"] and row["loaded_s"] for row in rows)
+    assert all(row["requests"] and row["seconds"] for row in rows)

@@ -1,6 +1,6 @@
 """Freeze the messages and records of a release in tests/compat/.
 
-`wire_0_3.py` defines the structures without their methods. `wire_0_3.json` has one value of each, as the release
+`wire_0_12.py` defines the structures without their methods. `wire_0_12.json` has one value of each, as the release
 encodes it, with no field at its default.
 """
 
@@ -12,7 +12,7 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
-from harness.releases import COMMITS, ROOT, Release
+from harness.releases import ROOT, Release
 from msgspec import NODEFAULT, inspect, msgpack
 
 from zdynamo.core.records.record import Record
@@ -128,20 +128,11 @@ def freeze(version: str) -> None:
     target.with_suffix(".json").write_text(json.dumps(examples, indent=1) + "\n")
 
 
-def contents_of(schema: Path) -> tuple[str, str]:
-    """Return a frozen schema without the line that names its release, and its encoded values."""
-    return schema.read_text().partition("\n")[2], schema.with_suffix(".json").read_text()
-
-
 def record(release: Release) -> None:
-    """Freeze the schema of the newest release, unless it equals the last frozen one."""
+    """Replace the frozen schema with that of a release."""
     target = path_of(release.version)
-    earlier = [path for path in map(path_of, COMMITS) if path != target and path.exists()]
+    for path in target.parent.glob("wire_*"):
+        path.unlink()
     program = [str(release.python), "-c", f"from generate.wire import freeze; freeze({release.version!r})"]
     subprocess.run(program, env=os.environ | {"PYTHONPATH": str(ROOT / "tools")}, check=True)
     subprocess.run([sys.executable, "-m", "ruff", "format", "--quiet", target], check=True)
-    if contents_of(target) == contents_of(earlier[-1]):
-        target.unlink()
-        target.with_suffix(".json").unlink()
-    else:
-        print(f"the schema has changed: add {target.stem} to RELEASES in tests/compat/test_released_wire.py")
