@@ -8,7 +8,7 @@ from support.scenarios import request_id, send_request
 
 from zdynamo.admin.safety import find_violations
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.admin.transfers import details_of
+from zdynamo.admin.transfers import remarks_on
 from zdynamo.core.transfer import missing_owners
 from zdynamo.errors import QuorumNotMet
 from zdynamo.protocol.background import CompareRecords, PartitionPage
@@ -55,7 +55,7 @@ def recovering(cluster):
 
 
 def awaited(cluster, name):
-    return details_of(send_request(cluster.simulation, name, DescribeNode(request_id(), "")), "copy")[-1]
+    return "; ".join(remarks_on(send_request(cluster.simulation, name, DescribeNode(request_id(), "")), "copy")[1:])
 
 
 def assert_serves_every_call(client):

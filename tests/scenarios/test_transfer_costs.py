@@ -3,7 +3,7 @@
 import pytest
 from support.scenarios import BUCKET, cluster, delete, put, request_id, send_request, stored_record
 
-from zdynamo.admin.transfers import NOTICES, other_notices, transfers_of
+from zdynamo.admin.transfers import other_notices, transfers_of
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
@@ -116,7 +116,8 @@ def test_a_node_estimates_the_remaining_time_of_a_transfer(kind, bucket):
     untimed = 16 if kind == "cleanup" else 0  # The last node speeds up when it no longer compares pages for its peers.
     simulation.run_until(lambda: not (transfer := reported()) or transfer.partitions <= untimed)
 
-    assert any(map(NOTICES[kind].fullmatch, set(status.notices) - set(other_notices(status))))
+    (notice,) = (each.notice for each in status.transfers if each.kind == kind)
+    assert notice in set(status.notices) - set(other_notices(status))
     estimated_ms = estimate.remaining_ms * (1 - untimed / estimate.partitions)
     assert estimated_ms == pytest.approx(simulation.time_ms - began_ms, rel=0.5)
 

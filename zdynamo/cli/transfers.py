@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from zdynamo.admin.snapshot import ClusterSnapshot
-from zdynamo.admin.transfers import details_of, throttle_of, transfers_of
+from zdynamo.admin.transfers import remarks_on, throttle_of, transfers_of
 from zdynamo.console import short_bytes, short_duration
 from zdynamo.plurals import counted
 from zdynamo.protocol.cluster import MemberView
@@ -24,4 +24,4 @@ def transfer_lines(snapshot: ClusterSnapshot, members: Iterable[MemberView]) -> 
                 line += f", about {short_duration(max(1_000, remaining_ms))} left"
             if rate := throttle_of(node):
                 line += f" (throttle: {short_bytes(rate)}/s)"
-            yield "; ".join((line, *details_of(node, kind)))
+            yield "; ".join((line, *remarks_on(node, kind)))

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from zdynamo.core.events import Effect
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
+from zdynamo.protocol.statistics import TransferDetails
 
 Handlers = dict[type, Callable[..., list[Effect]]]
 
@@ -41,4 +42,8 @@ class Component:
 
     def notices(self) -> Iterable[str]:
         """Return the notices that `zdynamo status` shows to operators."""
+        return ()
+
+    def transfers(self) -> Iterable[TransferDetails]:
+        """Describe the transfers in progress. The node adds their notices to the others."""
         return ()

@@ -22,7 +22,6 @@ from zdynamo.protocol.client import (
 from zdynamo.system import monotonic
 
 TIMEOUT_S = 1.0  # Response timeout for a probe.
-RECOVERY_NOTICE = "are being compared with other owners"  # Identifies the notice of a recovering node.
 
 
 def ask(context: "zmq.Context[Any]", address: str, *requests: ClientRequest) -> list[ClientAnswer]:
@@ -78,7 +77,7 @@ def missing(
             active = {bucket.name for bucket in answer.layout.buckets if bucket.state == "active"}
             yield from (f"{name} is still creating the bucket {bucket}" for bucket in sorted(awaited - active))
         elif isinstance(answer, NodeDescription):
-            yield from (f"{name}: {notice}" for notice in answer.notices if RECOVERY_NOTICE in notice)
+            yield from (f"{name}: {each.notice}" for each in answer.transfers if each.kind == "copy")
             if answer.not_voting:
                 yield f"{name} cannot vote in {counted(len(answer.not_voting), 'partition')} yet"
         else:

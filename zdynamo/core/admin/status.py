@@ -88,6 +88,8 @@ class Status(Service):
         for component in self._components:
             counters |= component.statistics()
         notices = tuple(notice for component in self._components for notice in component.notices())
+        transfers = tuple(transfer for component in self._components for transfer in component.transfers())
+        notices += tuple(transfer.notice for transfer in transfers)
         sizes = StoreSizes(self._replica.keys, *store.sizes())
         digests = Digests(view.table_digest, view.layout.digest, self._buckets.digest)
         statistics = Statistics(
@@ -100,6 +102,7 @@ class Status(Service):
             b"", view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             self._step.now_ms - self._started_at_ms, self._hints(), statistics, __version__, NEWEST_LEVEL, view.level,
             self._replica.votes.not_voting(self._placement), wall_ms, self._round_trips.describe(), latest_wall_ms,
+            transfers,
         )  # fmt: skip
 
     def statistics(self) -> dict[str, int]:

@@ -38,16 +38,16 @@ class MissingOwners(Service):
         sources = remaining_sources(partition, self._placement)
         return max((self.deadlines_at_ms.get(source, NEVER) for source in sources), default=NEVER)
 
-    def describe(self, partitions: Collection[Partition]) -> str:
-        """Return the end of a notice: the owners that the partitions wait for, if any, and for how long."""
+    def describe(self, partitions: Collection[Partition]) -> tuple[str, ...]:
+        """Return remarks for operators on the owners that the partitions wait for, if any, and for how long."""
         sources = {source for each in partitions for source in remaining_sources(each, self._placement)}
         missing = sorted(sources & self._placement.down)
         if not missing:
-            return ""
-        text = f"; waiting for {self._placement.names(missing)}"
+            return ()
+        text = f"waiting for {self._placement.names(missing)}"
         ends_at_ms = min(map(self.wait_ends_at_ms, partitions))
         if self._step.now_ms < ends_at_ms < NEVER:
             text += f" for another {(ends_at_ms - self._step.now_ms) // 1000 + 1} s"
         if ends_at_ms < NEVER and self._buckets.strict:
-            text += f"; buckets with pr ({', '.join(self._buckets.strict)}) wait until all owners are up or replaced"
-        return text
+            return text, f"buckets with pr ({', '.join(self._buckets.strict)}) wait until all owners are up or replaced"
+        return (text,)

@@ -74,8 +74,6 @@ function repairs({ nodes, total }) {
 function notices({ nodes }) {
   const reporters = new Map();
   for (const node of nodes) for (const notice of node.notices || []) reporters.set(notice, [...(reporters.get(notice) || []), node.name]);
-  return [...reporters].map(([notice, names]) => {
-    const text = notice.replace(" 1 partitions", " 1 partition");  // See `_correct_plural` in admin/transfers.py.
-    return ["notice", names.length === 1 ? `${names[0]}: ${text}` : `${text} (reported by ${names.join(", ")})`];
-  });
+  return [...reporters].map(([text, names]) =>
+    ["notice", names.length === 1 ? `${names[0]}: ${text}` : `${text} (reported by ${names.join(", ")})`]);
 }
