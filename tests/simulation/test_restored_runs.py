@@ -60,6 +60,8 @@ def back_up_without_the_last_copies():
     simulation.withheld = frozenset({ReplayHint, CompareHashes})
     simulation.network.cut |= between("ab", "cde")
     done.workload.begin(for_ms=8_000)
+    for client in done.workload.clients:
+        client.beside = "a"  # A client that reaches a majority of the owners uses no fallback.
     simulation.run(20_000)
     done.faults.claim(*"acde")
     done.faults.later(*done.faults.inject("lost-disk", KINDS["lost-disk"]))
