@@ -63,6 +63,6 @@ def test_the_allowance_for_the_node_process_covers_the_measured_peak():
 
 
 def test_the_allowance_for_an_idle_node_covers_all_its_processes():
-    allowance_mib = stated_number("Allow", "MiB for an [idle node]")
+    allowance_mib = stated_number("Allow", "MiB for an idle node")
 
     assert max(sum(node.values()) for node in saved_result("memory").idle_mib) <= allowance_mib

@@ -2,9 +2,12 @@
 
 import ast
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from zdynamo.protocol.refusals import RefusalCause
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
@@ -20,7 +23,16 @@ def texts() -> list[str]:
     for path in sorted((ROOT / "zdynamo").rglob("*.py")):
         tree = ast.parse(path.read_text())
         found += [text_of(node) for node in ast.walk(tree) if isinstance(node, ast.Constant | ast.JoinedStr)]
+        found += refusals_in(tree)
     return found
+
+
+def refusals_in(tree: ast.Module) -> Iterator[str]:
+    """Yield the refusals that are built from a cause and one literal detail."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.Call(ast.Attribute(ast.Attribute(ast.Name("RefusalCause"), name), "reason"), [ast.Constant(text)]):
+                yield RefusalCause[name].reason(text)
 
 
 def text_of(node: ast.expr) -> str:
