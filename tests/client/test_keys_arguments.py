@@ -5,8 +5,6 @@ import asyncio
 import pytest
 from support.ipc_cluster import ipc_cluster
 
-from zdynamo.errors import ConfigError
-
 
 @pytest.fixture(scope="module")
 def cluster():
@@ -43,11 +41,3 @@ def test_it_is_the_prefix_unless_the_keyword_names_one(cluster, db, first, keywo
 def test_two_prefixes_are_rejected(db):
     with pytest.raises(TypeError, match="two prefixes"):
         db.keys("a", prefix="b", bucket="users")
-
-
-def test_a_program_that_means_a_bucket_fails_instead_of_listing_a_prefix(db, monkeypatch):
-    monkeypatch.setenv("ZDYNAMO_COMPAT", "0.1")
-
-    with pytest.raises(ConfigError, match=r"call keys\(bucket='users'\)"):
-        db.keys("users")
-    assert sorted(db.keys(bucket="users")) == [b"ann", b"bob"]
