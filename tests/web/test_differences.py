@@ -52,6 +52,7 @@ RULES = {
     "regenerate-empty": ([FlaskSite], [LOGIN, Page("remove user", "new ID", "log in")]),
     "stored-format": ([FlaskSite], [Page("use integer key"), Setting("format", "json"), Wait(1), READ, READ]),
     "unknown-id": ([StarletteSite], [Cookie("unknown"), LOGIN]),
+    "replaced-id": ([StarletteSite], [LOGIN, Page("new ID"), Cookie("previous"), READ]),
     "ended-lifetime": ([StarletteSite], [LOGIN, Wait(4.5), READ, READ]),
     "async-increment": (CACHES, [Call("set", "k", 1, 6), Call("incr", "k", is_async=True), Wait(4), Call("get", "k")]),
     "increment-any-number": ([RedisCacheSite], [Call("set", "k", 1.5), Call("incr", "k")]),

@@ -126,7 +126,20 @@ def test_a_login_moves_the_session_to_a_new_id(site):
 
     assert len({old, new, newer}) == 3
     assert site.read(newer) == {"cart": ["milk"], "user": 7}
-    assert site.read(old) == ({"cart": ["milk"]} if isinstance(site, StarletteSite) else {})  # As in its own stores.
+    assert site.read(old) == site.read(new) == {}
+
+
+@pytest.mark.parametrize("message", [{}, {"message": "Goodbye"}], ids=["empty", "with a message"])
+def test_a_logout_that_also_regenerates_the_id_deletes_the_session(site, message):
+    def log_out(session):
+        site.regenerate_id(session)
+        session.clear()
+        session.update(message)
+
+    cookie = site.write(user=7).cookie
+    site.page(cookie, log_out)
+
+    assert site.read(cookie) == {}
 
 
 def test_a_login_that_first_clears_the_session_gets_a_new_id(site):

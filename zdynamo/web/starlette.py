@@ -3,12 +3,16 @@
 starsessions writes the session after every page, and tells a store neither whether it is new nor whether it changed.
 `read` therefore adds the baseline to the session's metadata, which the page passes on to `write`. It is never stored.
 `write` cannot update that metadata, so the store remembers the new baseline in case the same page saves again.
+The metadata also identifies the session that a page has loaded, which is deleted if the page regenerates its ID.
 """
 
+import inspect
+import traceback
 from collections import OrderedDict
 from typing import Any
 
 import starsessions
+from starsessions.session import SessionHandler
 
 from zdynamo.client.aio import AsyncClient
 from zdynamo.parsing.values import parse_integer
@@ -66,17 +70,35 @@ class SessionStore(starsessions.SessionStore):
             baseline = Baseline(starsessions.generate_session_id())
         ttl_s = ttl if lifetime else self._gc_ttl
         if self._sessions.can_skip_save(baseline, session, ttl_s):
-            return session_id  # starsessions sets the cookie after any save, and a login leaves the old ID valid.
+            return session_id  # starsessions sets the cookie after any save.
         saved = await self._sessions.client._run(self._sessions.save(baseline, session, ttl_s))
         if "page" in loaded and saved and saved != baseline:
             self._remember(loaded["page"], saved)
+        await self._delete_replaced(loaded, session_id)
         return baseline.session_id
 
     async def remove(self, session_id: str) -> None:
         await self._sessions.client._run(self._sessions.delete(session_id))
+        await self._delete_replaced(_metadata_of_caller().get("zdynamo", {}), session_id)
+
+    async def _delete_replaced(self, loaded: dict[str, Any], session_id: str) -> None:
+        """Delete the session that a page has loaded, if it existed and the page's ID has changed since."""
+        for id_hash in loaded.keys() - {"page", hash_id(session_id)}:
+            if loaded[id_hash][0]:
+                await self._sessions.client._run(self._sessions.delete_hashed(id_hash))
 
     def _remember(self, page_id: str, baseline: Baseline) -> None:
         self._baselines[page_id, baseline.session_id] = baseline
         self._baselines.move_to_end((page_id, baseline.session_id))
         if len(self._baselines) > BASELINES_MAX:
             self._baselines.popitem(last=False)
+
+
+def _metadata_of_caller() -> dict[str, Any]:
+    """Return the metadata of the page whose session handler has called the store. It is empty for any other caller.
+
+    starsessions passes `remove` only the page's current ID. A context variable could not carry the loaded one, because
+    middleware such as `BaseHTTPMiddleware` lets the endpoint load its session in another task.
+    """
+    callers = (frame.f_locals.get("self") for frame, _ in traceback.walk_stack(inspect.currentframe()))
+    return next((dict(each.metadata or {}) for each in callers if isinstance(each, SessionHandler)), {})

@@ -54,10 +54,12 @@ class Reference(RedisStore):
         self.history = PageHistory(site)
         self.has_read = False
         self.unknown_id = None
+        self.loaded_id = None
 
     async def read(self, session_id, lifetime):
         self.has_read = True
         if data := await super().read(session_id, lifetime):
+            self.loaded_id = session_id
             self.history.record(session_id, _without_metadata(data))
         else:
             self.unknown_id = session_id
@@ -73,8 +75,17 @@ class Reference(RedisStore):
         if not self.history.skips_save(*save) and self.history.admit_save(*save):
             await super().write(session_id, data, lifetime, ttl)
             if lifetime and ttl <= 0 and "ended-lifetime" in self.rules:
-                await self.remove(session_id)
+                await super().remove(session_id)
+        await self.remove_replaced(session_id)
         return session_id
+
+    async def remove(self, session_id):
+        await super().remove(session_id)
+        await self.remove_replaced(session_id)
+
+    async def remove_replaced(self, session_id):
+        if self.loaded_id not in (None, session_id) and "replaced-id" in self.rules:
+            await super().remove(self.loaded_id)
 
 
 def _without_metadata(data):
