@@ -47,6 +47,7 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     cluster: BackedUpCluster
     files: dict[NodeId, dict[str, BackedUpFile]]  # Only members that were backed up.
     partial: bool = False  # True if acknowledged writes may be missing, because members were down or had lost data.
+    secured: bool = False  # True if a node had a cluster key, so that a restored one must not start without.
 
     @cached_property
     def nodes(self) -> list[MemberRecord]:

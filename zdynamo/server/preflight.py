@@ -10,7 +10,7 @@ from zdynamo.core.membership.events import StopNode
 from zdynamo.core.membership.membership import Membership
 from zdynamo.errors import ConfigError
 from zdynamo.server.clock import now
-from zdynamo.server.data_directory import MEMBERSHIP, read_file
+from zdynamo.server.data_directory import MEMBERSHIP, read_file, require_key
 from zdynamo.server.net.sockets import local_ip_address
 from zdynamo.server.settings import addresses_of, listening_host, profile_of, timing_of
 from zdynamo.server.supervisor import listen
@@ -30,11 +30,12 @@ def check_start(config: Config) -> None:
 
 
 def _check_data(config: Config) -> None:
-    """Raise ConfigError if `node.data` cannot be a directory, or the node would refuse its saved membership."""
+    """Raise ConfigError if `node.data` cannot be a directory, or the node would refuse to start on it."""
     path = Path(config.node.data)
     for each in (path, *path.parents):
         if os.path.lexists(each) and not os.path.isdir(each):
             raise ConfigError(f"node.data: {each} is not a directory: choose another path")
+    require_key(path, config.security.keys)
     if stored := read_file(path, MEMBERSHIP, decode_membership):
         profile = profile_of(config, config.node.name, addresses_of(config))
         membership = Membership(saved=stored[1], profile=profile, timing=timing_of(config), random=Random(), now=now())

@@ -102,7 +102,7 @@ def local(
     folder = Path(tempfile.mkdtemp(prefix="zdynamo-")) if memory else data or DEFAULT_DATA
     if not memory:
         check_folders(names, folder)
-        _check_restores(folder)
+        _check_data(names, folder, settings)
     flags = _shared_flags(config, key, settings, redis_port, slots)
     cluster = LocalCluster(
         nodes=len(names), port=port, folder=folder, memory=memory, flags=flags, http=http, names=names,
@@ -121,11 +121,13 @@ def local(
             shutil.rmtree(folder, ignore_errors=True)
 
 
-def _check_restores(folder: Path) -> None:
-    """Raise ConfigError after an unfinished restore, whose directories may have other names than the planned nodes."""
-    from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, refuse_unfinished_restore
+def _check_data(names: list[str], folder: Path, settings: "Config") -> None:
+    """Raise ConfigError if a node lacks the key of its directory, or after an unfinished restore."""
+    from zdynamo.server.data_directory import MEMBERSHIP, RESTORING, refuse_unfinished_restore, require_key
 
-    for marker in sorted(folder.glob(f"*/{RESTORING}")):
+    for name in names:
+        require_key(folder / name, settings.security.keys)
+    for marker in sorted(folder.glob(f"*/{RESTORING}")):  # These may have other names than the planned nodes.
         if not marker.with_name(MEMBERSHIP).exists():
             refuse_unfinished_restore(marker.parent)
 
