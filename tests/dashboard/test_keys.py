@@ -9,6 +9,7 @@ from playwright.sync_api import Browser, Page, Route, expect
 from support.browsers import WITHIN_MS, chromium, open_page
 from support.clusters import eventually, raw_client
 from support.http_server import RunningServer, http_server
+from support.partial_outage import cluster_without_some_keys
 
 from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
@@ -606,3 +607,16 @@ def test_a_group_is_listed_in_order_with_its_values(page, cluster):
     page.get_by_role("button", name="Next page").click()
 
     expect(rows.get_by_role("button")).to_have_text(["u/01", "u/00"])
+
+
+def test_a_listing_that_fails_midway_shows_an_error(browser: Browser) -> None:
+    with (
+        cluster_without_some_keys() as cluster,
+        http_server(cluster) as server,
+        open_page(browser, server.url) as opened,
+    ):
+        ask(opened.page, "List keys", "key-")
+
+        error = re.compile("quorum not met|failed before")  # A browser may discard the last line, which has the cause.
+        expect(opened.page.get_by_role("alert").filter(has_text=error)).to_be_visible()
+        assert opened.problems == []

@@ -103,7 +103,7 @@ class TlsTransport(asyncio.Transport):
         with suppress(OSError):
             if name == "peername":
                 return self._socket.getpeername()
-        return self._socket.context if name == "sslcontext" else default
+        return {"sslcontext": self._socket.context, "socket": self._socket}.get(name, default)
 
     def is_closing(self) -> bool:
         return self._is_closing

@@ -266,6 +266,8 @@ class Connection(asyncio.Protocol):
         if exchange.is_answered and exchange.keep_alive and not self.transport.is_closing():
             self._serve_next()
         else:
+            if exchange.ends_at_close and not exchange.is_answered:
+                self.transport.abort()  # An orderly close, of TCP or TLS, would pass for the end of the body.
             self._close()
 
     def _serve_next(self) -> None:

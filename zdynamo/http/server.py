@@ -22,6 +22,7 @@ from zdynamo.http.framework.openapi import documentation
 from zdynamo.http.framework.operation import Operation, by_path
 from zdynamo.http.framework.resource import Resource, unknown_path
 from zdynamo.http.routes import assets, atomic, buckets, bulk, events, keys, listing, locks, monitoring, simple, watch
+from zdynamo.security.tokens import OPEN, own_credentials
 from zdynamo.tracing.setup import open_export
 
 FINISH_S = 1.0  # At shutdown, requests in progress get this long to finish.
@@ -109,8 +110,11 @@ async def serve(settings: GatewaySettings) -> None:
 
 
 def allowed_host_names(settings: GatewaySettings, listening: socket.socket) -> frozenset[str] | None:
-    """Return the accepted Host names for a loopback socket. For other sockets return None, which accepts any."""
-    if not ipaddress.ip_address(listening.getsockname()[0]).is_loopback:
+    """Return the accepted Host names, or None for any name if the socket is not on loopback and requires a token.
+
+    A browser can reach a port on any address, for example one that a container publishes on loopback.
+    """
+    if OPEN not in own_credentials() and not ipaddress.ip_address(listening.getsockname()[0]).is_loopback:
         return None
     return frozenset(name.lower() for name in (*settings.names, settings.served_by.rpartition(":")[0]))
 

@@ -1,12 +1,16 @@
 """Host header checks prevent DNS rebinding."""
 
+import socket
 from collections.abc import Iterator
 
 import pytest
 from support.http_server import RunningServer, http_server
+from support.secured import token
 
+from zdynamo.gateway.settings import GatewaySettings
 from zdynamo.http.framework.csrf import check_host
 from zdynamo.http.framework.problems import Problem
+from zdynamo.http.server import allowed_host_names
 from zdynamo.testkit.cluster import InProcessCluster
 
 NAMES = frozenset({"node-1", "proxy.example"})
@@ -43,3 +47,12 @@ def test_on_loopback_own_host_names_are_accepted(server: RunningServer, host: st
 def test_a_lookalike_host_name_is_rejected(host: bytes) -> None:
     with pytest.raises(Problem, match=r"node\.http_names"):
         check_host([(b"host", host)], NAMES)
+
+
+@pytest.mark.parametrize(("tokens", "names"), [("", NAMES), ("none", NAMES), ("{} none", NAMES), ("{}", None)])
+def test_on_other_addresses_any_name_is_accepted_only_if_a_token_is_required(monkeypatch, tokens, names):
+    monkeypatch.setenv("ZDYNAMO_TOKEN", tokens.format(token()))
+    settings = GatewaySettings(0, (), "node-1:7400", names=("proxy.example",))
+
+    with socket.socket() as unbound:  # Its address is 0.0.0.0.
+        assert allowed_host_names(settings, unbound) == names

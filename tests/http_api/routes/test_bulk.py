@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from support.asgi import Http, HttpResponse, ask, http_app
 
+from zdynamo.http.app_state import UNSENT_BYTES_MAX
 from zdynamo.system.monotonic import now_ms
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -72,6 +73,32 @@ def test_an_oversized_item_does_not_affect_the_others(http: Http) -> None:
     )
 
     assert [answer["status"] for answer in done.json["answers"]] == [400, 204]
+
+
+@pytest.mark.parametrize(
+    ("other", "status"), [({"op": "put", "value": 1}, 504), ({"op": "get"}, 400), ({"op": "delete"}, 400)]
+)
+def test_a_failed_write_has_a_4xx_status_only_if_nothing_was_written(http, other, status):
+    too_large = {"op": "put", "key": "large", "value": "x" * 150_000}
+
+    done = many(http, too_large, {"key": f"other {other['op']}", **other})
+
+    assert (done.status, len(done.json["answers"])) == (status, 2)
+
+
+def test_absent_keys_are_not_failures(http):
+    assert many(http, {"op": "get", "key": "absent 1"}, {"op": "delete", "key": "absent 2"}).status == 200
+
+
+def test_a_failed_get_is_an_error_that_does_not_deny_a_stored_write(http):
+    many(http, {"op": "put", "key": "unsent", "value": "x" * 70_000})
+    get = {"op": "get", "key": "unsent"}
+    http.state.unsent_bytes = UNSENT_BYTES_MAX
+
+    alone, beside_put = many(http, get), many(http, get, {"op": "put", "key": "beside", "value": 1})
+
+    assert (alone.status, alone.headers["retry-after"], alone.json["answers"][0]["status"]) == (429, "1", 429)
+    assert (beside_put.status, [answer["status"] for answer in beside_put.json["answers"]]) == (504, [429, 204])
 
 
 @pytest.mark.parametrize(

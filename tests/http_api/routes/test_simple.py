@@ -170,3 +170,29 @@ def test_a_fixed_path_may_end_with_a_slash(http):
     assert http.ask("POST", "/kvstore/", {"Key": "slash", "Value": 1}).status == 200
     assert http.get("/docs/").headers["location"] == "../docs"
     assert http.get("/kvstore/slash/").status == 404
+
+
+EXPIRIES = "ttl TTL Ttl_ms ttlMs ttl-seconds tll expires expireAt Expiry expries timeToLive max_age EX px lease"
+BUCKETS = "Bucket bucket_name bukcet namespace table"
+CONDITIONS = "ifVersion If-None-Match if_not_exists Context Zdynamo-Context ETag version NX cas prevValue expected"
+
+
+@pytest.mark.parametrize(
+    ("names", "remedy"), [(EXPIRIES, "ttl_ms"), (BUCKETS, "/v1/buckets"), (CONDITIONS, "If-Match")]
+)
+def test_a_field_that_resembles_a_restriction_is_refused(http: Http, names: str, remedy: str) -> None:
+    for name in names.split():
+        in_body = http.ask("POST", "/kvstore", {"key": "restricted", "value": 1, name: 0})
+        in_query = http.ask("POST", f"/kvstore?{name}=0", {"key": "restricted", "value": 1})
+
+        assert (in_body.status, in_query.status) == (400, 400), name
+        assert name in in_body.error["message"] and remedy in in_body.error["message"]
+    assert http.get("/kvstore/restricted").status == 404
+
+
+def test_harmless_and_null_fields_are_ignored(http: Http) -> None:
+    harmless = dict.fromkeys(
+        ["node", "warning", "id", "comment", "content", "title", "settled", "release", "timestamp", "notify", "text"], 1
+    )
+
+    assert http.ask("POST", "/kvstore", {"key": "harmless", "value": 1, "TTL": None, **harmless}).status == 200

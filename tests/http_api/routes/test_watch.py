@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from http.client import HTTPConnection, HTTPResponse
+from http.client import HTTPConnection, HTTPResponse, IncompleteRead
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
@@ -286,7 +286,8 @@ def test_shutdown_ends_streams_with_an_error_and_refuses_new_ones(server: Runnin
         server.loop.call_soon_threadsafe(server.server.state.watch_streams.end)
 
         assert opened.read_until("error").data["error"]["code"] == "stopping"
-        assert opened.response.read() == b""
+        with pytest.raises(IncompleteRead, match="0 bytes read"):
+            opened.response.read()
     with stream(server, "/stopping") as refused:
         assert refused.response.status == 503
 

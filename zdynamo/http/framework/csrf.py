@@ -16,7 +16,7 @@ def check_host(headers: Headers, names: frozenset[str]) -> None:
     host = dict(headers).get(b"host", b"localhost")
     if not is_allowed_host(host, names):
         message = (
-            f"the Host {_host_name(host)[:100]!r} is not allowed on a loopback address: use localhost, or "
+            f"the Host {_host_name(host)[:100]!r} is not a name of this server: use localhost or an IP address, or "
             "add the name to node.http_names (--name for a gateway)"
         )
         raise Problem(403, "unknown_host", message)

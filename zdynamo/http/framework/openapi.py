@@ -54,7 +54,7 @@ class ErrorDetails(Struct):
 
 
 class ErrorAnswer(Struct):
-    """The body of every error response."""
+    """The body of an error response, unless it reports the results of a bulk request."""
 
     error: ErrorDetails
 
@@ -96,7 +96,8 @@ def _operation(described: Operation, components: dict[str, Any]) -> dict[str, An
     responses |= {str(status): _answer(answer, components) for status, answer in described.answers.items()}
     for status, response in responses.items():
         if status >= "400":
-            response["content"] = {JSON: {"schema": _schema(ErrorAnswer, components)}}
+            error, results = _schema(ErrorAnswer, components), response.get("content", {}).get(JSON)
+            response["content"] = {JSON: {"schema": {"anyOf": [error, results["schema"]]} if results else error}}
     for code, names in COMMON_HEADERS.items():
         responses[str(code)].setdefault("headers", {}).update(_response_headers(names))
     return {

@@ -89,8 +89,11 @@ def interrupted(*, reading: bool) -> Problem:
 
 def retry_later(code: str, message: str, retry_after_ms: int = BUSY_RETRY_MS, *, status: int = 503) -> Problem:
     """Return a temporary error with a Retry-After header."""
-    seconds = str(-(-retry_after_ms // 1000) or 1)
-    return Problem(status, code, message, headers={"retry-after": seconds}, retry_after_ms=retry_after_ms)
+    return Problem(status, code, message, headers=retry_headers(retry_after_ms), retry_after_ms=retry_after_ms)
+
+
+def retry_headers(retry_after_ms: int) -> dict[str, str]:
+    return {"retry-after": str(-(-retry_after_ms // 1000) or 1)}
 
 
 def _refused(error: errors.Refused) -> Problem:

@@ -20,6 +20,7 @@ from zdynamo.http.framework.operation import Operation
 from zdynamo.http.framework.parameters import parse_query, pattern_of
 from zdynamo.http.framework.problems import Problem, interrupted, malformed, problem_of, retry_later
 from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import StreamFailed
 from zdynamo.system.monotonic import now_ms
 
 READING = ("GET", "HEAD")
@@ -135,6 +136,8 @@ async def send_response(state: AppState, response: Response, scope: Scope, recei
         response.raw_headers.append(NO_STORE)
     try:
         await response(scope, receive, send)
+    except* StreamFailed:  # The connection closes, because the response is unfinished.
+        pass
     finally:
         state.release_response(reserved)
     return response.status_code

@@ -1,6 +1,6 @@
 """Response types: JSON, and bodies that are streamed when they are large."""
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from typing import Any
 
@@ -10,6 +10,10 @@ from starlette.types import Receive, Scope, Send
 
 JSON = "application/json"
 BUFFER_BYTES = 256 * 2**10  # A generated body is sent whenever this much has accumulated.
+
+
+class StreamFailed(Exception):
+    """Raised by a streamed body whose status has been sent. The response then lacks its end, which clients report."""
 
 
 class BareResponse(Response):
@@ -31,30 +35,40 @@ class JsonResponse(Response):
         return msgspec.json.encode(content) + b"\n"
 
 
-async def stream_if_large(parts: AsyncGenerator[bytes, None], media_type: str) -> Response:
-    """Return a 200 with the concatenated parts: with a Content-Length if they fit in one buffer, else streamed."""
+async def stream_if_large(
+    parts: AsyncGenerator[bytes, None], media_type: str, status: Callable[[], int] = lambda: 200
+) -> Response:
+    """Return the concatenated parts: with a Content-Length if they fit in one buffer, else streamed.
+
+    `status` returns the status for the parts so far. If it turns from 200 to an error after the stream has begun, the
+    response is aborted after the last part.
+    """
     first = await _fill_buffer(parts)
     if len(first) < BUFFER_BYTES:
-        return Response(first, media_type=media_type)
-    return _GeneratedResponse(first, parts, media_type)
+        return Response(first, status(), media_type=media_type)
+    return _GeneratedResponse(first, parts, media_type, status)
 
 
 class _GeneratedResponse(StreamingResponse):
     """Streams a generator, and closes it even if the client disconnects."""
 
-    def __init__(self, first: bytes, rest: AsyncGenerator[bytes, None], media_type: str) -> None:
+    def __init__(
+        self, first: bytes, rest: AsyncGenerator[bytes, None], media_type: str, status: Callable[[], int]
+    ) -> None:
         self._rest = rest
-        self._body = self._buffers(first)
-        super().__init__(self._body, media_type=media_type)
+        self._body = self._buffers(first, status)
+        super().__init__(self._body, status(), media_type=media_type)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async with aclosing(self._rest), aclosing(self._body):
             await super().__call__(scope, receive, send)
 
-    async def _buffers(self, buffer: bytes) -> AsyncGenerator[bytes, None]:
+    async def _buffers(self, buffer: bytes, status: Callable[[], int]) -> AsyncGenerator[bytes, None]:
         while buffer:
             yield buffer
             buffer = await _fill_buffer(self._rest)
+        if self.status_code == 200 != status():
+            raise StreamFailed
 
 
 async def _fill_buffer(parts: AsyncIterator[bytes]) -> bytes:

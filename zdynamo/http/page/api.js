@@ -30,11 +30,29 @@ export async function request(method, path, headers = {}, body = undefined) {
   } catch {
     throw new RequestError(`${method} /${path} received no response: the connection was lost.`);
   }
-  const bytes = new Uint8Array(await response.arrayBuffer());
+  const { bytes, isComplete } = await readBody(response);
+  if (!isComplete && !endsWithError(bytes)) {
+    throw new RequestError(`${method} /${path} failed before its response was complete: try again.`);
+  }
   const elapsedMs = Math.max(1, Math.round(performance.now() - startedAt));
   const { status, ok, headers: responseHeaders } = response;
   return { line: `${method} /${path} → ${status} in ${elapsedMs} ms`, status, ok, headers: responseHeaders, bytes };
 }
+
+/** Return the bytes of a body that arrived, even if the server aborted the response. */
+async function readBody(response) {
+  const reader = response.body?.getReader(), chunks = [];
+  let isComplete = true;
+  try {
+    for (let read; reader && !(read = await reader.read()).done;) chunks.push(read.value);
+  } catch {
+    isComplete = false;
+  }
+  return { bytes: new Uint8Array(await new Blob(chunks).arrayBuffer()), isComplete };
+}
+
+/** Return true for a failed listing, whose last line has the cause and the cursor to resume from. */
+const endsWithError = bytes => /\n\{"cursor":.*"error":.*\}\n$/.test(textOf(bytes) ?? "");
 
 /** Decode UTF-8, or return null if the bytes are invalid. */
 export function textOf(bytes) {

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
+from functools import partial
 from typing import Annotated, Any, Literal
 
 import msgspec
@@ -18,9 +19,10 @@ from zdynamo.client.engine.outcomes import NOT_STARTED, Outcome, answer_of
 from zdynamo.errors import Overloaded, ZdynamoError
 from zdynamo.http.app_state import SMALL_BYTES_MAX
 from zdynamo.http.framework.media import json_of, stored_json, warning_for
+from zdynamo.http.framework.openapi import COMMON_RESPONSES
 from zdynamo.http.framework.operation import Answer, Body, operation
 from zdynamo.http.framework.parameters import EXACT, KEEP_TTL, PR, PW, TIMEOUT, TTL, R, W
-from zdynamo.http.framework.problems import Problem, busy, malformed, not_found, problem_of
+from zdynamo.http.framework.problems import Problem, busy, malformed, not_found, problem_of, retry_headers
 from zdynamo.http.framework.request import SHED, Request, parse_context
 from zdynamo.http.framework.responses import JSON, stream_if_large
 from zdynamo.http.routes.conditions import keeps_ttl
@@ -77,15 +79,27 @@ class BulkAnswer(Struct):
     warning: str | UnsetType = UNSET
 
 
+ANSWERS = {
+    200: Answer("The results. A get that fails after the response has begun aborts it.", {JSON: BulkAnswer}),
+    **{
+        status: Answer(f"{COMMON_RESPONSES[status]} If the operations ran, the body has `answers`.", {JSON: BulkAnswer})
+        for status in (400, 401, 403, 406, 429, 500, 503)
+    },
+    409: Answer("An operation does not fit the bucket's type; nothing was written.", {JSON: BulkAnswer}),
+    412: Answer("A condition is false; nothing was written.", {JSON: BulkAnswer}),
+    504: Answer("An operation failed or timed out, and writes may be stored. See `answers`.", {JSON: BulkAnswer}),
+}
+
+
 @operation(
     "POST",
     "/v1/buckets/{bucket}/keys",
-    {200: Answer("The result of each operation.", {JSON: BulkAnswer})},
+    ANSWERS,
     query=(R, PR, W, PW, TTL, KEEP_TTL, TIMEOUT, EXACT),
     body=Body("One operation per key.", BulkRequest, (JSON,), EXAMPLE),
 )
 async def bulk(request: Request) -> Response:
-    """Get, put, delete or update up to 1,000 keys with JSON values. Each key succeeds or fails separately."""
+    """Get, put, delete or update up to 1,000 keys with JSON values. The status is an error if any key fails."""
     operations, bucket = (await request.json(BulkRequest)).operations, request.bucket
     if len(operations) > OPERATIONS_MAX:
         raise malformed(f"the request has {len(operations)} operations: send at most {OPERATIONS_MAX} at a time")
@@ -102,35 +116,56 @@ async def bulk(request: Request) -> Response:
     writes = {each.key: sent for each, sent in zip(operations, requests, strict=True) if each.op != "get"}
     written = await _write(request, writes)
     reads = _read_in_batches(request, [each for each in requests if isinstance(each, Get)])
-    return await stream_if_large(_encode_answers(request, operations, written, reads), JSON)
+    failures = list(filter(_has_failed, written.values()))
+    status = partial(_status_of, failures, has_written=any(each.error is UNSET for each in written.values()))
+    response = await stream_if_large(_encode_answers(request, operations, written, reads, failures), JSON, status)
+    if response.status_code in (429, 503):
+        response.headers.update(retry_headers(max((each.error or {}).get("retry_after_ms", 0) for each in failures)))
+    return response
 
 
-async def _write(request: Request, writes: dict[str, ClientRequest]) -> dict[str, Outcome | KeyAnswer]:
-    """Send the writes, except empty updates. Return the result of each update that succeeds, or else the outcome."""
+def _has_failed(answer: KeyAnswer) -> bool:
+    return answer.error is not UNSET and answer.status != 404
+
+
+def _status_of(failures: list[KeyAnswer], *, has_written: bool) -> int:
+    """Return the status of a bulk request: 200, or that of its gravest failure.
+
+    After a successful write it is 504, because a 4xx or 503 would invite the client to repeat that write.
+    """
+    return 504 if failures and has_written else max((each.status for each in failures), default=200)
+
+
+async def _write(request: Request, writes: dict[str, ClientRequest]) -> dict[str, KeyAnswer]:
+    """Send the writes, except empty updates, and return the result of each."""
     sent = {key: each for key, each in writes.items() if not (isinstance(each, Modify) and each.value in NO_CHANGES)}
     outcomes = await request.client.ask_many(list(sent.values()), request.deadline_ms) if sent else []
-    written: dict[str, Outcome | KeyAnswer] = {key: KeyAnswer(key, 204) for key in writes.keys() - sent.keys()}
+    written = {key: KeyAnswer(key, 204) for key in writes.keys() - sent.keys()}
     for (key, write), outcome in zip(sent.items(), outcomes, strict=True):
-        written[key] = outcome
         if isinstance(write, Modify) and isinstance(outcome, Modified):
             written[key] = KeyAnswer(key, 200, value=outcome.total) if write.kind == "counter" else KeyAnswer(key, 204)
+        else:
+            written[key] = key_answer(request, key, outcome, is_write=True)
     return written
 
 
 async def _encode_answers(
     request: Request,
     operations: list[KeyOperation],
-    written: dict[str, Outcome | KeyAnswer],
+    written: dict[str, KeyAnswer],
     reads: AsyncGenerator[Outcome | Problem, None],
+    failures: list[KeyAnswer],
 ) -> AsyncGenerator[bytes, None]:
-    """Yield a `BulkAnswer` as JSON, one key at a time."""
+    """Yield a `BulkAnswer` as JSON, one key at a time, and add each failed get to `failures`."""
     async with aclosing(reads):
         yield b'{"answers":['
         for position, key in enumerate(each.key for each in operations):
-            outcome = written[key] if key in written else await anext(reads)
+            answer = written.get(key) or key_answer(request, key, await anext(reads), is_write=False)
+            if key not in written and _has_failed(answer):
+                failures.append(answer)
             if position:
                 yield b","
-            yield msgspec.json.encode(key_answer(request, key, outcome, is_write=key in written))
+            yield msgspec.json.encode(answer)
         warnings = (warning_for(each.value) for each in operations)
         warning = next((each for each in warnings if each is not UNSET), None)
         yield b'],"warning":%s}\n' % msgspec.json.encode(warning) if warning else b"]}\n"
@@ -207,10 +242,8 @@ def _indefinite(noun: str) -> str:
     return f"an {noun}" if noun[0] in "iu" else f"a {noun}"
 
 
-def key_answer(request: Request, key: Any, outcome: Outcome | Problem | KeyAnswer, *, is_write: bool) -> KeyAnswer:
+def key_answer(request: Request, key: Any, outcome: Outcome | Problem, *, is_write: bool) -> KeyAnswer:
     """Return the result of one operation. `key` is its JSON form."""
-    if isinstance(outcome, KeyAnswer):
-        return outcome
     if isinstance(outcome, Mutated):
         return KeyAnswer(key, 204, version=outcome.version)
     try:

@@ -13,6 +13,7 @@ from zdynamo.http.framework.csrf import check_origin
 from zdynamo.http.framework.operation import Answer, operation
 from zdynamo.http.framework.parameters import Query
 from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import StreamFailed
 
 EVENTS = "text/event-stream"
 EVENTS_MAX = 1_000_000_000
@@ -55,7 +56,7 @@ async def _lines(subscriber: Subscriber, limit: int, admit: Admit) -> AsyncItera
         try:
             await admit()
         except NotAllowed:
-            return
+            raise StreamFailed from None
         except RequestError:  # The cluster is unavailable, which the event itself reports.
             pass
         yield event

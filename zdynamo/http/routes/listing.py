@@ -17,7 +17,7 @@ from zdynamo.http.framework.operation import Answer, operation
 from zdynamo.http.framework.parameters import EXACT, TIMEOUT, Query, R
 from zdynamo.http.framework.problems import problem_of
 from zdynamo.http.framework.request import Request
-from zdynamo.http.framework.responses import JSON, stream_if_large
+from zdynamo.http.framework.responses import JSON, StreamFailed, stream_if_large
 from zdynamo.http.routes.bulk import KeyAnswer, key_answer
 
 NDJSON = "application/x-ndjson"
@@ -29,12 +29,16 @@ GROUP_PREFIX = Query(
     "prefix", "Send a group with its slash, such as user:7/, or a longer prefix.", "octets", is_required=True
 )
 RANGE_KEYS = 100
+LINES = (
+    'Lines `{"key": ...}`, and after each page `{"cursor": ..., "done": ...}`. If the listing fails, its last line has '
+    "`error`, and the response is aborted."
+)
 
 
 @operation(
     "GET",
     "/v1/buckets/{bucket}/keys",
-    {200: Answer('Lines `{"key": ...}`, and after each page `{"cursor": ..., "done": ...}`.', {NDJSON: {}})},
+    {200: Answer(LINES, {NDJSON: {}})},
     query=(PREFIX, AFTER, LIMIT, R, TIMEOUT),
 )
 async def list_keys(request: Request) -> Response:
@@ -53,7 +57,7 @@ async def list_keys(request: Request) -> Response:
 
 
 async def _lines(keys: AsyncKeys, page: list[bytes], limit: int, done: bool) -> AsyncIterator[bytes]:
-    """Yield each page as JSON Lines. A page's last line has the cursor, `done` and any error."""
+    """Yield each page as JSON Lines. A page's last line has the cursor, `done` and any error. Raises: StreamFailed."""
     while True:
         limit -= len(page)
         lines = [_line({"key": json_value(key)}) for key in page]
@@ -65,7 +69,7 @@ async def _lines(keys: AsyncKeys, page: list[bytes], limit: int, done: bool) -> 
             page, done = await _page(keys, min(limit, PAGE_KEYS))
         except ZdynamoError as error:
             yield _line({"cursor": keys.cursor, "done": False, "error": problem_of(error).error})
-            return
+            raise StreamFailed from None
 
 
 async def _page(keys: AsyncKeys, size: int) -> tuple[list[bytes], bool]:

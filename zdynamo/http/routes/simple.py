@@ -1,7 +1,10 @@
 """The simple routes: keys with JSON values in the bucket `default`, live members, ping."""
 
+import re
+from difflib import get_close_matches
 from typing import Annotated, Any
 
+import msgspec
 from msgspec import UNSET, Meta, Struct, UnsetType
 from starlette.responses import Response
 
@@ -30,10 +33,26 @@ from zdynamo.protocol.client import TTL_MS_MAX, Absent, Found
 
 MEMBERS_MS = 1_000  # Short, because polling clients prefer a quick failure and retry.
 PONG = b'{"message":"pong"}'
+OTHER_BUCKET = f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/buckets/BUCKET/keys"
+# Unknown fields are ignored, unless their name suggests that they restrict the write. The patterns match the name's
+# letters in lower case, and include the terms of Redis, etcd and Riak. Each has a remedy.
+RESTRICTIONS = {
+    r"ttl(?!e|ing)|^t+l+(ms)?$|expir|tolive|life(time|span)|maxage|valid(for|to|until|ms)|retention|timeout|deadline"
+    r"|^(duration|lease|until)|^(exp?|px)(at|ms|time)?$": "send a time to live as ttl_ms, in milliseconds",
+    r"bucket|(name|key)space|^(table|collection|db|database)(name)?$": OTHER_BUCKET,
+    r"condition|context|^(only)?if|^(expect|unless|compare|etag)|^(nx|xx|cas|match|overwrite|vclock)$"
+    r"|^(mod)?(version|rev|revision)$|(not|must)exist|(create|insert)only|^prev(ious)?(value|index|exist|version)": (
+        "send the header Zdynamo-Context, If-Match or If-None-Match instead"
+    ),
+}
+OFTEN_MISSPELT = ("ttlms", "expires", "expiry", "expiration", "bucket", "condition")
 
 
 class KeyValue(Struct):
-    """A key and any JSON value, each required in either spelling, and optionally a TTL in milliseconds."""
+    """A key and any JSON value, each required in either spelling, and optionally a TTL in milliseconds.
+
+    Other fields are ignored, but one that resembles an expiry, a bucket or a condition is refused.
+    """
 
     Key: str | UnsetType = UNSET
     Value: Any = UNSET
@@ -41,17 +60,6 @@ class KeyValue(Struct):
     value: Any = UNSET
     ttl_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | None = None
     bucket: Any = DEFAULT_BUCKET
-
-
-class _ReceivedKeyValue(KeyValue):
-    """Unknown fields are ignored, so this type adds those that are meant as conditions, in order to refuse them."""
-
-    context: Any = None
-    if_absent: Any = None
-    if_context: Any = None
-    if_match: Any = None
-    if_none_match: Any = None
-    if_version: Any = None
 
 
 class StoredKey(Struct):
@@ -101,18 +109,29 @@ class Pong(Struct):
 )
 async def store(request: Request) -> Response:
     """Store a JSON value under a key, overwriting the current value."""
-    given = await request.json(_ReceivedKeyValue)
-    for name in given.__struct_fields__[len(KeyValue.__struct_fields__) :]:
-        if getattr(given, name) is not None:
-            raise malformed(f"the body has the field {name}: send Zdynamo-Context, If-Match or If-None-Match instead")
+    given = await request.convert(_parse_fields, await request.json(dict[str, Any]))
     key = given.key if given.Key is UNSET else given.Key
     value = given.value if given.Value is UNSET else given.Value
     if not isinstance(key, str) or value is UNSET:
         raise malformed('the body needs a text key and a value: send {"Key": "cart", "Value": ["milk"]}')
     if given.bucket and given.bucket != DEFAULT_BUCKET:
-        raise malformed(f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/buckets/BUCKET/keys")
+        raise malformed(OTHER_BUCKET)
     await put_value(request, DEFAULT_BUCKET, key, await request.convert(stored_json, value), given.ttl_ms)
     return JsonResponse(StoredKey(key, request.state.served_by, warning_for(value)))
+
+
+def _parse_fields(fields: dict[str, Any]) -> KeyValue:
+    """Convert the body of a POST. Raises: Problem, also for an unknown field that must not be ignored."""
+    for name in (name for name in fields if name not in KeyValue.__struct_fields__ and fields[name] is not None):
+        letters = re.sub("[^a-z]", "", name.casefold())
+        spellings = [letters, *get_close_matches(letters, OFTEN_MISSPELT, cutoff=0.8)]
+        for pattern, remedy in RESTRICTIONS.items():
+            if any(re.search(pattern, each) for each in spellings):
+                raise malformed(f"the field {name!r:.80} is not supported: {remedy}")
+    try:
+        return msgspec.convert(fields, KeyValue)
+    except msgspec.ValidationError as error:
+        raise malformed(f"invalid JSON body: {error}") from None
 
 
 @operation(

@@ -26,6 +26,7 @@ from zdynamo.http.framework.operation import Answer, Header, operation
 from zdynamo.http.framework.parameters import EXACT, PR, Query, R
 from zdynamo.http.framework.problems import Problem, interrupted, problem_of
 from zdynamo.http.framework.request import Request
+from zdynamo.http.framework.responses import StreamFailed
 from zdynamo.http.routes.events import EVENTS, EVENTS_MAX, HEADERS
 from zdynamo.protocol.client import Found
 
@@ -35,7 +36,7 @@ LIMIT = Query("limit", "Close the stream after this many events of any type.", l
 LAST_EVENT_ID = Header("Last-Event-ID", "The last `id` received. If the state is unchanged, it is not sent again.")
 ANSWERS = {
     200: Answer(
-        "The events `reset` (discard all keys), `put`, `delete`, `synced` and `stale`. `error` ends the stream.",
+        "The events `reset` (discard all keys), `put`, `delete`, `synced` and `stale`. `error` aborts the stream.",
         {EVENTS: {}},
     )
 }
@@ -180,6 +181,7 @@ class _WatchResponse(StreamingResponse):
             yield _encode("error", {"error": problem.error})
         except ZdynamoError as error:
             yield _encode("error", {"error": problem_of(error).error})
+        raise StreamFailed  # The messages never end without an error.
 
 
 def _fields(event: WatchEvent, *, exact: bool) -> dict[str, Any]:
