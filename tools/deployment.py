@@ -109,6 +109,7 @@ def check_compose(clone: Path) -> None:
     shell(start, folder, timeout_s=BUILD_SECONDS)
     write_keys(zdynamo)
     wait_for_metrics()
+    shell("curl -s --noproxy '*' -H 'Host: site.example' 127.0.0.1:7403/kvstore/greeting | grep unknown_host")
 
     note("Compose: recreating all containers together")
     shell("docker compose down", folder)
@@ -117,8 +118,8 @@ def check_compose(clone: Path) -> None:
 
     note("Compose: adding a cluster key")
     shell(add_key, folder)
-    token = shell("zdynamo token test --key cluster.key --read '*'", folder)
-    zdynamo = f"docker exec -i -e ZDYNAMO_TOKEN={token} zdynamo-a-1 zdynamo"
+    token = f"zdynamo token test --key {shlex.quote(str(folder / 'secrets' / 'cluster.key'))} --read '*'"
+    zdynamo = f"ZDYNAMO_TOKEN=$({token}) docker exec -i -e ZDYNAMO_TOKEN zdynamo-a-1 zdynamo"
     check_keys(zdynamo)
     wait_for_metrics()
 
@@ -152,8 +153,9 @@ def read_commands(heading: str, page: Path = MANUAL) -> list[str]:
 
 def copy_sources(clone: Path) -> None:
     """Copy the files that the commands need, so that they neither use nor leave a key in the checkout."""
+    private = shutil.ignore_patterns("*.key", "*.token", ".env", "secrets")
     for name in ("configs", "zdynamo"):
-        shutil.copytree(ROOT / name, clone / name, ignore=shutil.ignore_patterns("*.key", "*.token", ".env"))
+        shutil.copytree(ROOT / name, clone / name, ignore=private)
     for name in ("pyproject.toml", "constraints.txt", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, clone)
 

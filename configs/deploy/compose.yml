@@ -20,6 +20,7 @@ x-node: &node
 x-environment: &environment
   ZDYNAMO_NODE_BIND: "*"
   # Traffic is unencrypted. The network is private, and ports are published only on loopback.
+  # A node without a key rejects foreign Host names, so a web site cannot reach it through your browser.
   ZDYNAMO_NODE_INSECURE: "true"
   # All nodes share this list. The first seed bootstraps the cluster if no other responds.
   ZDYNAMO_CLUSTER_SEEDS: a:7400,b:7400,c:7400
@@ -72,6 +73,8 @@ services:
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_AUTH_ANONYMOUS_ORG_ROLE: Admin
+      # Redirect every Host name but localhost, because a data source could relay a web site's requests to the nodes.
+      GF_SERVER_ENFORCE_DOMAIN: "true"
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /dashboards/zdynamo.json

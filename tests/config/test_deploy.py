@@ -238,6 +238,29 @@ def test_with_a_key_prometheus_differs_only_by_the_token_that_compose_mounts():
     assert secured == plain
 
 
+def test_every_container_with_a_secret_joins_its_group():
+    services = yaml.safe_load((DEPLOY / "compose.key.yml").read_text())["services"].values()
+
+    assert [service["group_add"][0].partition(":")[0] for service in services] == ["${SECRETS_GROUP"] * 4
+
+
+# All files
+
+
+def test_haproxy_listens_only_on_loopback():
+    assert re.findall(r"^ +bind (.*):", (DEPLOY / "haproxy.cfg").read_text(), re.MULTILINE) == ["127.0.0.1"] * 2
+
+
+def test_no_procedure_puts_a_token_in_arguments_or_opens_a_key_to_all_users():
+    in_arguments = r"--from-literal|(-e|--env) \w*TOKEN=|(-H|-u) .*\$\w*TOKEN|redis-cli.* (-a|--pass) "
+    open_to_all = r"(chmod|install.* -m) 0?[0-7]{2}[4-7] .*\.(key|token)\b"
+    files = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *DEPLOY.rglob("*.y*ml"), *DEPLOY.glob("zdynamo*")]
+
+    lines = [line for file in files for line in file.read_text().splitlines()]
+
+    assert list(filter(re.compile(f"{in_arguments}|{open_to_all}").search, lines)) == []
+
+
 # Kubernetes
 
 
@@ -369,8 +392,25 @@ def test_the_pods_make_one_cluster(cluster: dict[str, Any], pod: dict[str, Any])
     assert all(config.redis.gateways == gateways for config in configs)
     assert all(config.cluster.min_members == replicas for config in configs)
     mounts = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
-    assert mounts == {"data": "/data", "key": "/etc/zdynamo/key"}
+    assert mounts == {"data": "/data", "key": "/etc/zdynamo/key", "tls": "/etc/zdynamo/tls"}
     assert all(config.security.keys == [f"{mounts['key']}/cluster.key"] for config in configs)
+
+
+def test_the_pods_their_probes_and_prometheus_use_tls(pod):
+    (container,) = pod["containers"]
+    [scrape] = yaml.safe_load((DEPLOY / "kubernetes" / "monitor.yaml").read_text())["spec"]["podMetricsEndpoints"]
+    secrets = {volume["name"]: volume["secret"] for volume in pod["volumes"]}
+    manual = (ROOT / "docs" / "operations" / "kubernetes.md").read_text()
+
+    config = settings_of(variables_in_pod(container, 0), container["args"])
+
+    assert config.security.http_certificate == "/etc/zdynamo/tls/tls.crt" and not config.node.insecure
+    assert {container[f"{each}Probe"]["httpGet"]["scheme"] for each in ("startup", "liveness", "readiness")} == {
+        "HTTPS"
+    }
+    assert (scrape["scheme"], scrape["tlsConfig"]["ca"]["secret"]["name"]) == ("https", secrets["tls"]["secretName"])
+    assert f"DNS:{scrape['tlsConfig']['serverName']}," in manual
+    assert not any(secret["defaultMode"] & 0o007 for secret in secrets.values())
 
 
 def test_pods_find_each_other_before_they_are_ready_and_get_no_variables_that_nodes_refuse(

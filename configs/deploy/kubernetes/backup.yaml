@@ -1,7 +1,4 @@
-# Nightly backup to a dedicated volume. See docs/operations/kubernetes.md.
-#
-#     kubectl create secret generic -n NAMESPACE zdynamo-backup --from-literal=token="$(zdynamo token backup --key cluster.key --read '*')"
-#     kubectl apply -n NAMESPACE -f backup.yaml
+# Nightly backup to a dedicated volume. See "Back up" in docs/operations/kubernetes.md for the commands.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

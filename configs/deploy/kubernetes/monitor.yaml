@@ -12,5 +12,11 @@ spec:
     matchLabels: {app: zdynamo}
   podMetricsEndpoints:
     - port: http
+      scheme: https
+      tlsConfig:
+        ca:
+          secret: {name: zdynamo-tls, key: ca.crt}
+        # Prometheus connects to the pods' IP addresses, which the certificate does not list.
+        serverName: zdynamo-http
       authorization:
         credentials: {name: zdynamo-metrics, key: token}

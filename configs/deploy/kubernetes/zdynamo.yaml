@@ -136,10 +136,11 @@ spec:
             # From the secret zdynamo-key: kubectl create secret generic zdynamo-key --from-file=cluster.key
             - name: ZDYNAMO_SECURITY_KEYS
               value: /etc/zdynamo/key/cluster.key
-            # Allows plain HTTP and Redis for probes and other pods. All other traffic is encrypted. For TLS, mount a
-            # certificate, set ZDYNAMO_SECURITY_HTTP_CERTIFICATE, and add scheme: HTTPS to the probes.
-            - name: ZDYNAMO_NODE_INSECURE
-              value: "true"
+            # From the secret zdynamo-tls, for HTTPS and Redis. A node loads a renewed certificate without a restart.
+            - name: ZDYNAMO_SECURITY_HTTP_CERTIFICATE
+              value: /etc/zdynamo/tls/tls.crt
+            - name: ZDYNAMO_SECURITY_HTTP_CERTIFICATE_KEY
+              value: /etc/zdynamo/tls/tls.key
             # Remove these two variables if no application uses the Redis protocol.
             - name: ZDYNAMO_NODE_REDIS_PORT
               value: "6379"
@@ -174,18 +175,18 @@ spec:
               exec: {command: [sleep, "5"]}
           # Allows time to open a large store.
           startupProbe:
-            httpGet: {path: /healthz, port: http}
+            httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 5
             timeoutSeconds: 5
             # Six hours, because the salvage of a damaged store copies all data before the node responds.
             failureThreshold: 4320
           livenessProbe:
-            httpGet: {path: /healthz, port: http}
+            httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 5
             timeoutSeconds: 5
             # A restarted node can pass this probe before it has reached its peers, so updates and evictions must wait
@@ -201,9 +202,12 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: key, mountPath: /etc/zdynamo/key, readOnly: true}
+            - {name: tls, mountPath: /etc/zdynamo/tls, readOnly: true}
       volumes:
         - name: key
           secret: {secretName: zdynamo-key, defaultMode: 0440}
+        - name: tls
+          secret: {secretName: zdynamo-tls, defaultMode: 0440}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -81,7 +81,7 @@ class Cluster:
         self.sh(SELECT_NAMESPACE.replace("storage", self.namespace))
         self.sh(f"kubectl label namespace {self.namespace} pod-security.kubernetes.io/enforce=restricted")
         self.sh("kubectl create quota test --hard=requests.cpu=4,requests.memory=6Gi,limits.memory=16Gi")
-        self.sh(INSTALL)
+        self.sh(INSTALL.replace("storage", self.namespace))
         self.sh(f"kubectl run client --image {self.options.image} --override-type strategic --overrides '{CLIENT_POD}'")
         self.sh("kubectl wait --for=condition=ready --timeout=5m pod/client")
         self.wait_until_healthy()
@@ -91,8 +91,8 @@ class Cluster:
         """Run `load.py` in the pod `client`, whose image lacks the packages that it imports."""
         packages = " ".join(f"-C '{path.parent}' {path.name}" for path in map(Path, WORKLOAD_PACKAGES))
         self.sh("zdynamo token app --key cluster.key --write '*' >token")
-        self.sh(f"tar -c --exclude=__pycache__ token {packages} | kubectl exec -i client -- tar -x")
-        start = f"ZDYNAMO_TOKEN=$(cat token) python3 -um fault_tests.pods.load {self.namespace}"
+        self.sh(f"tar -c --exclude=__pycache__ token ca.crt {packages} | kubectl exec -i client -- tar -x")
+        start = f"SSL_CERT_FILE=ca.crt ZDYNAMO_TOKEN=$(cat token) python3 -um fault_tests.pods.load {self.namespace}"
         command = ["sh", "-c", f". ./prelude; kubectl exec -i client -- sh -c '{start}'"]
         with Popen(command, bufsize=0, cwd=self.folder, stdin=PIPE, stdout=PIPE, start_new_session=True) as self._load:
             try:

@@ -33,8 +33,8 @@ def count_calls(lines: Sequence[history.Line]) -> Counter[str]:
 
 def main(domain: str, recorder: history.Recorder) -> None:
     with closing(LightLoad([f"zdynamo.{domain}:7400"], recorder, seed=0)) as load:
-        service = Targets(lambda: [(f"zdynamo-redis.{domain}", 6379)], load.db)
-        pods = Targets(lambda: [(f"zdynamo-{number}.zdynamo.{domain}", 6379) for number in range(3)], load.db)
+        service = Targets(lambda: [(f"zdynamo-redis.{domain}", 6379)], load.db, uses_tls=True)
+        pods = service._replace(gateways=lambda: [(f"zdynamo-{number}.zdynamo.{domain}", 6379) for number in range(3)])
         for kind, targets in (RedisWorker, service), (SentinelWorker, pods):
             load.workers.append(kind(0, targets, recorder, REDIS_LOAD, LOAD.deadline_ms, seed=0))
         counted, began_ms, backup = 0, 0.0, None
@@ -43,7 +43,7 @@ def main(domain: str, recorder: history.Recorder) -> None:
                 if step == "backup":
                     backup = history.BackupSpan(began_ms, recorder.now_ms())
                 load.wait_for_writes()
-                urlopen(f"http://zdynamo-http.{domain}:7403/readyz", timeout=LOAD.deadline_ms / 1000).close()
+                urlopen(f"https://zdynamo-http.{domain}:7403/readyz", timeout=LOAD.deadline_ms / 1000).close()
                 lines = recorder.lines[counted:]
                 counted, began_ms = counted + len(lines), recorder.now_ms()
                 print(json.dumps(count_calls(lines)))
