@@ -266,7 +266,7 @@ class Connection(asyncio.Protocol):
         if exchange.is_answered and exchange.keep_alive and not self.transport.is_closing():
             self._serve_next()
         else:
-            if exchange.ends_at_close and not exchange.is_answered:
+            if not exchange.is_answered and exchange.scope["http_version"] != "1.1":
                 self.transport.abort()  # An orderly close, of TCP or TLS, would pass for the end of the body.
             self._close()
 

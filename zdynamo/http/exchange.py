@@ -33,7 +33,6 @@ class Exchange:
         self.keep_alive = keep_alive
         self.expects_continue = False
         self.is_answered = False
-        self.ends_at_close = False  # The body has neither a length nor chunks, which HTTP/1.0 lacks.
         self._transport = transport
         self._writable = writable
         self._changed = asyncio.Event()
@@ -106,6 +105,9 @@ class Exchange:
             await self._writable.wait()
             if self._transport.is_closing():
                 return
+            if self.scope["http_version"] != "1.1":  # Until the last part, a close or a crash resets the connection.
+                linger = struct.pack("ii", not is_last, 0)
+                self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             piece = body[start : start + PIECE_BYTES]
             if self._is_chunked and piece:
                 piece = b"%x\r\n%b\r\n" % (len(piece), piece)
@@ -114,8 +116,6 @@ class Exchange:
             self._transport.write(self._head + piece)
             self._head = b""
         self.is_answered = is_last
-        if is_last and self.ends_at_close and not self._transport.is_closing():
-            self._reset_at_close(False)
 
     def _start_response(self, status: int, headers: dict[bytes, bytes]) -> None:
         self.expects_continue = False
@@ -123,19 +123,11 @@ class Exchange:
         if not self.keep_alive:
             headers.update([CLOSE])
         has_body = self.scope["method"] != "HEAD" and status not in (204, 304)
-        is_streamed = has_body and b"content-length" not in headers
-        if is_streamed and self.scope["http_version"] == "1.1":
+        # HTTP/1.0 has no chunks: closing the connection ends the body.
+        if has_body and b"content-length" not in headers and self.scope["http_version"] == "1.1":
             self._is_chunked = True
             headers[b"transfer-encoding"] = b"chunked"
-        elif is_streamed and not self._transport.is_closing():
-            self.ends_at_close = True
-            self._reset_at_close(True)
         self._head = encode_head(status, headers.items())
-
-    def _reset_at_close(self, is_reset: bool) -> None:
-        """Choose whether closing the socket, even by a crash, resets the connection instead of ending the body."""
-        linger = struct.pack("ii", is_reset, 0)
-        self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
 def encode_head(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bytes:
