@@ -71,5 +71,6 @@ def test_every_event_and_setting_that_is_named_exists(page: Path) -> None:
         known.add(f"{section}.{key}")
 
     named = set(re.findall(r"`(?!zdynamo\.)([a-z]+\.[a-z_]+)`", text))
-    files = {name for name in named if name.endswith((".json", ".yml", ".yaml", ".toml", ".md", ".py"))}
+    suffixes = (".json", ".yml", ".yaml", ".toml", ".md", ".py", ".crt", "tls.key")
+    files = {name for name in named if name.endswith(suffixes)}
     assert named - files - known == set()
