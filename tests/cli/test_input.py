@@ -58,7 +58,20 @@ def test_a_key_list_is_read_as_it_was_saved(run, db, text, encoding):
     assert run("delete", "-", "--timeout-ms=5s", stdin=text.encode(encoding)).stdout == "2 keys deleted\n"
 
 
-@pytest.mark.parametrize("key", [b"k\r", b"a\rb", b" ", b"k ", codecs.BOM_UTF8 + b"k", b"\xff\xfek", b'{"key":"k"}'])
+@pytest.mark.parametrize(
+    "key",
+    [
+        b"k\r",
+        b"a\rb",
+        b" ",
+        b"k ",
+        codecs.BOM_UTF8 + b"k",
+        b"\xff\xfek",
+        b'{"key":"k"}',
+        b'{"settings": 1}',
+        b'{"settings":{},"bucket":"b"}',
+    ],
+)
 def test_a_key_that_resembles_list_syntax_survives_a_round_trip(run, db, key):
     db.put(key, 1, bucket="odd")
 
@@ -118,9 +131,9 @@ def test_load_applies_the_lines_of_a_file_in_order(run, db, tmp_path):
     lines = [json.dumps({"key": "repeated", "bucket": f"from{value}", "value": value}) for value in range(3)]
     (tmp_path / "keys.json").write_text("\r\n".join(lines), "utf-16")
 
-    loaded = run("load", str(tmp_path / "keys.json"), "--bucket=copy")
+    loaded = run("load", str(tmp_path / "keys.json"), "--bucket=copy", "--overwrite")
 
-    assert (loaded.stdout, db.get("repeated", bucket="copy").siblings) == ("3 keys written\n", [2])
+    assert (loaded.stdout, db.get("repeated", bucket="copy").siblings) == ("1 key written, 2 replaced\n", [2])
     assert run("dump", "--bucket=copy").stderr == "zdynamo: 1 key dumped from bucket copy\n"
 
 
@@ -271,7 +284,7 @@ class PausingPipe(io.FileIO):
     ("arguments", "text", "value"),
     [
         (["put", "paused", "-", "--as-json"], b"123456", 123456),
-        (["load"], b'{"key": "paused", "value": 2}', 2),
+        (["load", "--overwrite"], b'{"key": "paused", "value": 2}', 2),
         (["delete", "-"], b"paused", None),
     ],
 )

@@ -239,7 +239,7 @@ def test_arrays_without_records_load_by_following_the_linked_section(shape, text
     refused = zdynamo("load", stdin=text.encode(), ZDYNAMO_NODES=address)
 
     assert b"loading.md" in refused.stderr
-    assert shell(f"{command} input | zdynamo load --bucket arrays", tmp_path, address) == "2 keys written\n"
+    assert shell(f"{command} input | zdynamo load --bucket {tmp_path.name}", tmp_path, address) == "2 keys written\n"
 
 
 @pytest.mark.parametrize(

@@ -5,13 +5,23 @@ import shlex
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, groupby, islice
+from functools import partial
+from itertools import chain, groupby, islice, repeat
+from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
 
+from zdynamo.backup.comparison import compare
 from zdynamo.backup.convergent import replacing_updates
-from zdynamo.backup.jsonl import SETTINGS_LINE, BucketLine, Stored, describe_oversized_line, parse_line
+from zdynamo.backup.jsonl import (
+    SETTINGS_LINE,
+    SOLE_SETTINGS_LINE,
+    BucketLine,
+    Stored,
+    describe_oversized_line,
+    parse_line,
+)
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.linearizable import make_compare_and_set
@@ -22,7 +32,17 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import Value, decode_value, value_of
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Modified, Mutate, Mutated, Put, WriteRequest
+from zdynamo.protocol.client import (
+    ANY_VERSION,
+    Absent,
+    ConditionFailed,
+    Found,
+    Modified,
+    Mutate,
+    Mutated,
+    Put,
+    WriteRequest,
+)
 from zdynamo.protocol.cluster import DATA_TYPES, DataType
 from zdynamo.system.interrupts import in_daemon_thread
 
@@ -35,6 +55,10 @@ EXPECTED_FORMAT = (
     'expected JSON Lines in UTF-8, such as {"key": "a", "value": 1}: convert other formats as in docs/guide/loading.md'
 )
 SEVERAL_BUCKETS = "loading stopped because the file is from dump --all: omit --bucket, which would merge its buckets"
+OTHER_BUCKET = (
+    "loading stopped because the line is for bucket {!r}, but ZDYNAMO_BUCKET is {!r}: "
+    "pass --bucket, or unset the variable"
+)
 NOT_LINEARIZABLE = (
     "loading stopped because the key is from a linearizable bucket, which this cluster lacks: "
     "run zdynamo bucket create {bucket} --consistency linearizable, or choose a bucket with --bucket"
@@ -52,10 +76,12 @@ class Line(Struct):
     size: int = 0
     stored: Stored | None = None  # Set for a valid line with a key.
     settings: BucketLine | None = None  # Set for a valid line with a bucket's settings.
+    is_sole: bool = False  # These settings are from the dump of one bucket.
     error: str = ""
     is_invalid: bool = False  # The line cannot be parsed.
     is_fatal: bool = False  # Loading stops after this line's batch.
-    is_expired: bool = False
+    # Unless there is an error. A key that has another value is "replaced" or "kept".
+    outcome: Literal["written", "replaced", "unchanged", "kept", "expired"] = "written"
     is_weakened: bool = False  # A key of a linearizable bucket is loaded into an eventually consistent one.
     bucket: BucketInfo | None = None  # The bucket that `settings` has created or found.
     has_other_settings: bool = False  # That bucket existed, and keeps settings that differ from the line's.
@@ -78,20 +104,29 @@ async def load_lines(
     report: Callable[[Line], None],
     *,
     throttle: bool,
+    overwrites: bool = False,
+    expected_bucket: str | None = None,
 ) -> None:
-    """Apply numbered lines and report each, in order. If `throttle`, pause after each write for as long as it took."""
+    """Apply numbered lines and report each, in order.
+
+    Args:
+        bucket: If not empty, it replaces the bucket of each line.
+        throttle: Pause after each write for as long as it took.
+        overwrites: Replace the keys that have another value.
+        expected_bucket: Unless `bucket` is passed, stop at a line for any other bucket than this.
+    """
     buckets = {each.name: each for each in await client.buckets()}
     limits = (await client.topology()).limits or DEFAULTS
     sender = BulkSender(client._now_ms, client._deadline_ms)
-    batches = _batches(_stop_at_other_format(_parse(lines, bucket, limits.value_bytes_max)))
+    batches = _batches(_stop_at_other_format(_parse(lines, bucket, expected_bucket, limits.value_bytes_max)))
     while batch := await in_daemon_thread(lambda: next(batches, [])):  # Reading may block.
         started = time.monotonic()
         if is_settings := batch[0].settings is not None:
-            await asyncio.gather(*(_create(client, line, line.settings) for line in batch if line.settings))
-            buckets |= {line.bucket.name: line.bucket for line in batch if line.bucket}
+            create = partial(_create, client, buckets=buckets, is_redirected=bool(bucket))
+            await asyncio.gather(*(create(line, line.settings) for line in batch if line.settings))
         else:
             batch = _up_to_wrong_type(batch, buckets, is_redirected=bool(bucket))
-            await _write(client, sender, [line for line in batch if not line.error], buckets)
+            await _write(client, sender, batch, buckets, overwrites=overwrites)
         for line in batch:
             report(line)
         if any(line.is_fatal for line in batch):
@@ -100,7 +135,9 @@ async def load_lines(
             await asyncio.sleep(time.monotonic() - started)
 
 
-def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, value_bytes_max: int) -> Iterator[Line]:
+def _parse(
+    lines: Iterable[tuple[int, bytes]], bucket: str, expected_bucket: str | None, value_bytes_max: int
+) -> Iterator[Line]:
     """Parse each line. Input that cannot be read or loaded any further ends with one failed line."""
     number = 0
     try:
@@ -119,9 +156,14 @@ def _parse(lines: Iterable[tuple[int, bytes]], bucket: str, value_bytes_max: int
                     return
                 yield Line(number, error=str(error), is_invalid=True)
                 continue
+            if not bucket and expected_bucket not in (None, parsed.bucket):
+                yield Line(number, error=OTHER_BUCKET.format(parsed.bucket, expected_bucket))
+                return
+            parsed.bucket = bucket or parsed.bucket
             if isinstance(parsed, Stored):
-                parsed.bucket = bucket or parsed.bucket
                 yield Line(number, len(text), parsed)
+            elif SOLE_SETTINGS_LINE.match(text):
+                yield Line(number, settings=parsed, is_sole=True)
             elif bucket:
                 yield Line(number, error=SEVERAL_BUCKETS)
                 return
@@ -166,15 +208,34 @@ def _batches(lines: Iterable[Line]) -> Iterator[list[Line]]:
         yield list(batch.values())
 
 
-async def _create(client: LoopClient, line: Line, given: BucketLine) -> None:
-    """Create a bucket unless one of its type exists, and record the outcome in its line."""
-    settings = asdict(given.settings)
+async def _create(
+    client: LoopClient, line: Line, given: BucketLine, buckets: dict[str, BucketInfo], *, is_redirected: bool
+) -> None:
+    """Create a bucket unless it keeps its own settings, add it to `buckets`, and record the outcome in its line."""
+    name, settings = given.bucket, asdict(given.settings)
     try:
-        line.bucket = await client.create_bucket(given.bucket, exist_ok=True, deadline_ms=CREATION_MS, **settings)
+        if line.is_sole and name in buckets:  # It may have another type, to which the keys are converted.
+            line.bucket = buckets[name]
+        elif is_redirected and await _keeps_defaults(client, given):
+            line.bucket = BucketInfo(name, source="defaults")
+        else:
+            line.bucket = await client.create_bucket(name, exist_ok=True, deadline_ms=CREATION_MS, **settings)
+            buckets[name] = line.bucket
     except ZdynamoError as error:  # Keys must not be stored under another type, which they would make permanent.
         line.stop(f"loading stopped because bucket {given.bucket!r} was not created: {error}")
     else:
-        line.has_other_settings = any(getattr(line.bucket, name) != value for name, value in settings.items())
+        differing = {field for field, value in settings.items() if getattr(line.bucket, field) != value}
+        is_converted = "consistency" in differing or ("conflict" in differing and settings["conflict"] in DATA_TYPES)
+        line.has_other_settings = bool(differing) and not is_converted  # The keys report a bucket of the wrong type.
+
+
+async def _keeps_defaults(client: LoopClient, given: BucketLine) -> bool:
+    """Return True if a bucket from `--bucket`, which has no settings, must not get those of the dump.
+
+    It may be in use. It never gets a data type, which the user may have removed from the keys in order to convert them.
+    """
+    first_key = await anext(client.keys(prefix="", bucket=given.bucket), None)
+    return first_key is not None or given.settings.conflict in DATA_TYPES
 
 
 def _up_to_wrong_type(batch: list[Line], buckets: Mapping[str, BucketInfo], *, is_redirected: bool) -> list[Line]:
@@ -201,50 +262,82 @@ def _kind_of(name: str, buckets: Mapping[str, BucketInfo]) -> str:
     return "" if info is None else info.conflict if info.consistency == "eventual" else info.consistency
 
 
-async def _write(client: LoopClient, sender: BulkSender, batch: list[Line], buckets: Mapping[str, BucketInfo]) -> None:
-    """Overwrite each key, and record the outcome in its line.
+async def _write(
+    client: LoopClient, sender: BulkSender, batch: list[Line], buckets: Mapping[str, BucketInfo], *, overwrites: bool
+) -> None:
+    """Write each key, and record the outcome in its line.
 
-    An overwrite needs the context of a read, except in a linearizable bucket, where a context would be a condition.
+    A first pass writes keys on the condition that they are absent, which saves a read. The second reads the keys that
+    the first has kept, and compares them with their lines.
     """
-    valid = [(line, line.stored, _kind_of(line.stored.bucket, buckets)) for line in batch if line.stored]
-    gets = [make_get(stored.key, stored.bucket) for _, stored, kind in valid if kind != "linearizable"]
-    reads = iter(await client._run(sender.send(gets)))
-    rounds: defaultdict[int, list[tuple[Line, WriteRequest]]] = defaultdict(list)  # Each has one write per key.
-    puts: Sequence[WriteRequest]
-    now_ms = time.time_ns() // 1_000_000
-    for line, stored, kind in valid:
-        try:
-            if kind == "linearizable":
-                puts = _single_put(stored, now_ms)
-            elif kind in DATA_TYPES:
-                puts = _updates(stored, kind, value_of(next(reads)), now_ms, buckets[stored.bucket].expiry_ms)
-            else:
-                read = next(reads)
-                puts = list(
-                    _puts(stored, (read if isinstance(read, Absent) else answer_of(read, Found)).context, now_ms)
-                )
-        except ZdynamoError as error:
-            line.error = str(error)
-        else:
-            line.is_expired = not _unexpired(stored, now_ms)
-            for index, put in enumerate(puts):
-                rounds[index].append((line, put))
-    for writes in rounds.values():  # Concurrent updates of one large set would stall its owners.
-        remaining = [(line, write) for line, write in writes if not line.error]
-        steps = sender.send([write for _, write in remaining], age_ms=time.time_ns() // 1_000_000 - now_ms)
-        _record_failures([line for line, _ in remaining], await client._run(steps))
+
+    async def apply(keys: list[tuple[Line, Stored]], reads: Iterable[Outcome | None]) -> None:
+        rounds: defaultdict[int, list[tuple[Line, WriteRequest]]] = defaultdict(list)  # Each has one write per key.
+        now_ms = time.time_ns() // 1_000_000
+        for (line, stored), read in zip(keys, reads, strict=False):
+            try:
+                for index, write in enumerate(_plan(line, stored, read, buckets, now_ms, overwrites=overwrites)):
+                    rounds[index].append((line, write))
+            except ZdynamoError as error:
+                line.error = str(error)
+        for writes in rounds.values():  # Concurrent updates of one large set would stall its owners.
+            remaining = [(line, write) for line, write in writes if not line.error]
+            steps = sender.send([write for _, write in remaining], age_ms=time.time_ns() // 1_000_000 - now_ms)
+            _record_failures([line for line, _ in remaining], await client._run(steps))
+
+    keys = [(line, line.stored) for line in batch if line.stored and not line.error]
+    await apply(keys, repeat(None))
+    if keys := [(line, stored) for line, stored in keys if line.outcome == "kept"]:
+        await apply(keys, await client._run(sender.send([make_get(stored.key, stored.bucket) for _, stored in keys])))
+
+
+def _plan(
+    line: Line,
+    stored: Stored,
+    read: Outcome | None,
+    buckets: Mapping[str, BucketInfo],
+    now_ms: int,
+    *,
+    overwrites: bool,
+) -> Sequence[WriteRequest]:
+    """Return the writes of a line, and set its outcome. Without a `read`, the key must be absent.
+
+    Raises:
+        ZdynamoError: The read has failed, or the bucket cannot store the value.
+    """
+    kind = _kind_of(stored.bucket, buckets)
+    if read is None and (kind in DATA_TYPES or len(stored.siblings) > 1):  # No single write can test the condition.
+        line.outcome = "kept"
+        return ()
+    found = read if read is None or isinstance(read, Absent) else answer_of(read, Found)
+    if kind == "linearizable":
+        writes: Sequence[WriteRequest] = _single_put(stored, now_ms, ANY_VERSION if found and overwrites else 0)
+    elif found and kind in DATA_TYPES:
+        writes = _updates(stored, kind, value_of(found), now_ms, buckets[stored.bucket].expiry_ms)
+    else:
+        writes = list(_puts(stored, found.context if found else None, now_ms))
+    line.outcome = "written" if stored.unexpired(now_ms) else "expired"
+    if isinstance(found, Found) and line.outcome == "written":
+        match compare(stored, found, now_ms):
+            case "different":
+                line.outcome = "replaced" if overwrites else "kept"
+            case "equal" if not overwrites:
+                line.outcome = "unchanged"
+    return () if line.outcome in ("kept", "unchanged") else writes
 
 
 def _record_failures(lines: list[Line], outcomes: list[Outcome]) -> None:
     for line, outcome in zip(lines, outcomes, strict=True):
         try:
-            if not isinstance(outcome, Mutated | Modified):
+            if isinstance(outcome, ConditionFailed):
+                line.outcome = "kept"
+            elif not isinstance(outcome, Mutated | Modified):
                 context_of(outcome)
         except ZdynamoError as error:
             line.error = str(error)
 
 
-def _single_put(stored: Stored, now_ms: int) -> list[Mutate]:
+def _single_put(stored: Stored, now_ms: int, version: int) -> list[Mutate]:
     """Return the put for a linearizable bucket, unless the value has expired. Raise Refused if there are siblings.
 
     The put carries the exact expiry time, which may be further away than the longest TTL.
@@ -253,7 +346,7 @@ def _single_put(stored: Stored, now_ms: int) -> list[Mutate]:
         make_compare_and_set(stored.key, (kind, value), stored.bucket, version=0, expires_ms=None if at < 0 else at)
         for kind, value, at in _at_most_one(stored, "linearizable", now_ms)
     ]
-    return [replace(put, version=ANY_VERSION) for put in puts]
+    return [replace(put, version=version) for put in puts]
 
 
 def _updates(
@@ -267,11 +360,16 @@ def _updates(
     return []
 
 
-def _puts(stored: Stored, context: bytes, now_ms: int) -> Iterator[Put]:
-    """Yield a put for each unexpired sibling. They share one context, so they become siblings again."""
-    for content_type, value, expires_ms in _unexpired(stored, now_ms):
+def _puts(stored: Stored, context: bytes | None, now_ms: int) -> Iterator[Put]:
+    """Yield a put for each unexpired sibling. They share one context, so they become siblings again.
+
+    Without a context, the key must be absent.
+    """
+    for content_type, value, expires_ms in stored.unexpired(now_ms):
         ttl_ms = _ttl_ms(expires_ms, now_ms) if expires_ms >= 0 else None
-        yield make_put(stored.key, (content_type, value), stored.bucket, context=context, ttl_ms=ttl_ms)
+        yield make_put(
+            stored.key, (content_type, value), stored.bucket, context=context, ttl_ms=ttl_ms, if_absent=context is None
+        )
 
 
 def _ttl_ms(expires_ms: int, now_ms: int) -> int:
@@ -281,13 +379,9 @@ def _ttl_ms(expires_ms: int, now_ms: int) -> int:
 
 def _at_most_one(stored: Stored, bucket_kind: str, now_ms: int) -> list[tuple[str, bytes, int]]:
     """Return the unexpired siblings for a bucket that stores one value. Raises: Refused if there are several."""
-    siblings = _unexpired(stored, now_ms)
+    siblings = stored.unexpired(now_ms)
     if len(siblings) > 1:
         raise Refused(
             f"the key has {len(siblings)} siblings, but a {bucket_kind} bucket stores one value: keep only one"
         )
     return siblings
-
-
-def _unexpired(stored: Stored, now_ms: int) -> list[tuple[str, bytes, int]]:
-    return [sibling for sibling in stored.siblings if not 0 < sibling[2] <= now_ms]

@@ -1,13 +1,15 @@
 """The marks by which `load` recognizes a dump that ends early.
 
 They are whitespace at the end of the first and the last line, which every JSON parser ignores. A new field or kind of
-line would break existing readers, including the `load` of earlier releases. An empty dump therefore has no marks.
+line would break existing readers, including the `load` of earlier releases. An empty dump consists of both marks.
 """
 
+import re
 from collections.abc import Iterable, Iterator
 
 BEGIN = b" \t \t\t "
 END = b"\t  \t \t"
+DUMPED = re.compile(rb'"written_ms":|"settings":\{"consistency":')  # Part of every line that `dump` writes.
 
 
 class MarkWriter:
@@ -26,8 +28,10 @@ class MarkWriter:
                 yield previous + b"\n"
 
     def finish(self, *, is_complete: bool) -> bytes:
-        """Return the last line, or no bytes if the dump is empty."""
-        return self._withheld and self._withheld + (END if is_complete else b"") + b"\n"
+        """Return the last line. A complete dump without lines has only marks, and an incomplete one no bytes."""
+        if not self._withheld:
+            return self._begin + END if is_complete else b""
+        return self._withheld + (END if is_complete else b"") + b"\n"
 
 
 class MarkReader:
@@ -36,19 +40,20 @@ class MarkReader:
     def __init__(self) -> None:
         self._begun = 0
         self._ended = 0
-        self._is_exhausted = False
+        self.ends_early = False  # Like `is_empty`, it is set only at the end of the input.
+        self.is_empty = False  # The input has neither data nor marks.
 
     def observe(self, lines: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-        """Yield numbered lines unchanged. They must have no line endings."""
+        """Yield the result of `split_lines` unchanged."""
+        has_data, number, line = False, 0, b""
         for number, line in lines:
             self._begun += line.endswith((BEGIN, BEGIN + END))
             self._ended += line.endswith(END)
+            has_data = has_data or bool(line.strip())
             yield number, line
-        self._is_exhausted = True
-
-    @property
-    def ends_early(self) -> bool:
-        return self._is_exhausted and self._begun > self._ended
+        lacks_first_mark = number == 1 and not self._ended and DUMPED.search(line) is not None  # It was cut before it.
+        self.ends_early = self._begun > self._ended or lacks_first_mark
+        self.is_empty = not (has_data or self._ended)
 
     @property
     def is_complete(self) -> bool:

@@ -74,7 +74,16 @@ def join_chunks(chunks: Iterable[bytes], bytes_max: int) -> bytes:
 
 
 def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, bytes]]:
-    """Yield the number and content of each line that is not blank, without its LF or CRLF.
+    """Yield the result of `split_lines` without the blank lines."""
+    return without_blank(split_lines(stream, line_bytes_max))
+
+
+def without_blank(lines: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    return ((number, line) for number, line in lines if line and not line.isspace())
+
+
+def split_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, bytes]]:
+    """Yield the number and content of each line, without its LF or CRLF. After a final LF, the last line is empty.
 
     Raises:
         ValueError: A line is too long, or `stream_utf8` fails. The rest of the stream is not read.
@@ -89,11 +98,9 @@ def read_lines(stream: BinaryIO, line_bytes_max: int) -> Iterator[tuple[int, byt
             if part.endswith(b"\n"):
                 line = pending.getvalue().removesuffix(b"\r")
                 pending, size = BytesIO(), 0
-                if line and not line.isspace():
-                    yield number, line
+                yield number, line
                 number += 1
-    if (line := pending.getvalue()) and not line.isspace():
-        yield number, line
+    yield number, pending.getvalue()
 
 
 def read_settings_file(path: Path, writer_wait_s: float = WRITER_WAIT_S) -> str:

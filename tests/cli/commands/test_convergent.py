@@ -177,24 +177,24 @@ def test_a_dump_restores_the_exact_value_and_loading_it_again_changes_nothing(cl
     before, dumped = db.get("dumped", bucket=bucket), dump(cluster, bucket, "dumped")
     db.delete("dumped", bucket=bucket)
 
-    for _ in range(2):
+    for summary in ("1 key written\n", "0 keys written, 1 unchanged\n"):
         done, after = load(cluster, dumped), db.get("dumped", bucket=bucket)
 
-        assert (done.stdout, done.stderr, after.value) == ("1 key written\n", "", VALUES[data_type])
+        assert (done.stdout, done.stderr, after.value) == (summary, "", VALUES[data_type])
         assert after.expires_ms == pytest.approx(before.expires_ms, abs=60_000)
-    assert json.loads(dumped)["type"] == data_type
+    assert json.loads(dumped.splitlines()[-1])["type"] == data_type
 
 
 @pytest.mark.parametrize(
     ("data_type", "value", "change"), [("counter", 5, 2), ("set", ["a"], ["b"]), ("map", {"a": 1}, {"a": 2, "b": 3})]
 )
-def test_loading_replaces_the_current_value(cluster, db, data_type, value, change):
+def test_overwriting_replaces_the_current_value(cluster, db, data_type, value, change):
     write(db, data_type, "replaced", value)
     dumped = dump(cluster, f"{data_type}s", "replaced")
 
     for _ in range(2):
         write(db, data_type, "replaced", change)
-        load(cluster, dumped)
+        load(cluster, dumped, "--overwrite")
 
         assert db.get("replaced", bucket=f"{data_type}s").value == value
 
@@ -206,7 +206,7 @@ def test_loading_extends_but_never_shortens_the_ttl_of_an_existing_counter(clust
     longer_hours = max(old_hours, hours) if old_hours and hours else 0
     write(db, "counter", f"{key}/model", 1, ttl_ms=longer_hours * 3_600_000)
 
-    load(cluster, json.dumps({"key": key, "value": 7, "ttl_ms": hours * 3_600_000}) + "\n", "--bucket=counters")
+    load(cluster, json.dumps({"key": key, "value": 7, "ttl_ms": hours * 3_600_000}), "--bucket=counters", "--overwrite")
 
     loaded, model = (db.get(name, bucket="counters") for name in (key, f"{key}/model"))
     assert (loaded.value, loaded.expires_ms) == (7, pytest.approx(model.expires_ms, abs=60_000))
@@ -216,7 +216,7 @@ def test_the_dump_of_one_bucket_keeps_the_expiry_of_each_member(cluster, db):
     write(db, "set", "roles", ["user"])
     write(db, "set", "roles", ["admin"], ttl_ms=3_600_000)
 
-    admin, user = json.loads(dump(cluster, "sets", "roles"))["element_expires_ms"]
+    admin, user = json.loads(dump(cluster, "sets", "roles").splitlines()[-1])["element_expires_ms"]
 
     assert admin > user == 0
 

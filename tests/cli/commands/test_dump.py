@@ -26,7 +26,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import Shape
 
 PLAIN = st.recursive(
-    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.text() | st.binary(),
+    st.none() | st.booleans() | st.integers(-(2**63), 2**64 - 1) | st.floats() | st.text() | st.binary(),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text() | st.integers(0, 9), inner, max_size=3),
     max_leaves=6,
 )
@@ -56,7 +56,9 @@ def put(cluster: InProcessCluster, lines: bytes, bucket: str = "") -> int:
 
     async def read() -> None:
         async with LoopClient(*cluster.addresses, context=cluster.context) as client:
-            await load_lines(client, enumerate(lines.splitlines(), 1), bucket, outcomes.append, throttle=False)
+            await load_lines(
+                client, enumerate(lines.splitlines(), 1), bucket, outcomes.append, throttle=False, overwrites=True
+            )
 
     asyncio.run(read())
     return sum(bool(line.error) for line in outcomes)
@@ -100,11 +102,11 @@ def test_dump_and_load_preserve_siblings_and_expiry(
         failed = put(cluster, lines) + put(cluster, lines, "copy")
 
         assert failed == 0
-        assert lines.count(b"\n") == 300
+        assert lines.count(b"\n") == 301
         for bucket in ("short", "copy"):
             assert sorted(map(str, db.get("cart-0", bucket=bucket).siblings)) == sorted(["milk", str(b"\xff")])
             assert [db.get(f"cart-{at}", bucket=bucket).value for at in (1, 299)] == [{"items": 1}, {"items": 299}]
-    again = [json.loads(line) for line in written(cluster, "copy", b"cart-299", capfdbinary).splitlines()]
+    again = [json.loads(line) for line in written(cluster, "copy", b"cart-299", capfdbinary).splitlines()[1:]]
     assert 3_000_000 < again[0]["siblings"][0]["expires_ms"] - time.time() * 1000 <= 3_600_000
 
 
@@ -185,12 +187,12 @@ def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary, pr) 
 
         asyncio.run(dump(cluster, running))
 
-        assert parse_line(capfdbinary.readouterr().out).key == b"key"
+        assert parse_line(capfdbinary.readouterr().out.splitlines()[-1]).key == b"key"
 
 
 def marks_of(dump: bytes) -> MarkReader:
     marks = MarkReader()
-    list(marks.observe(enumerate(dump.splitlines())))
+    list(marks.observe(enumerate(dump.split(b"\n"), 1)))
     return marks
 
 

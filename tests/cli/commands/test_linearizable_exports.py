@@ -38,7 +38,7 @@ def load(cluster, lines, *options):
 def test_loaded_keys_keep_their_values_and_expiry_and_get_new_versions(cluster, db, dumped):
     before = db.get("lease", bucket="locks")
 
-    results = [load(cluster, dumped), load(cluster, dumped, "--bucket=copy")]
+    results = [load(cluster, dumped, "--overwrite"), load(cluster, dumped, "--bucket=copy")]
 
     after = db.get("lease", bucket="locks")
     assert [(each.stdout, each.stderr) for each in results] == [("2 keys written\n", "")] * 2
@@ -47,15 +47,17 @@ def test_loaded_keys_keep_their_values_and_expiry_and_get_new_versions(cluster, 
     assert db.increment("count", bucket="copy") == 8
 
 
-def test_loading_stops_if_the_linearizable_bucket_does_not_exist(cluster, db, dumped):
-    done = load(cluster, dumped.replace('"locks"', '"missing"'))
+def test_loading_stops_without_settings_if_the_linearizable_bucket_does_not_exist(cluster, db, dumped):
+    done = load(cluster, dumped.partition("\n")[2].replace('"locks"', '"missing"'))
 
     assert (done.returncode, done.stdout) == (1, "0 keys written, 1 failed\n")
     assert "run zdynamo bucket create missing --consistency linearizable" in done.stderr
     assert list(db.keys(bucket="missing")) == []
 
 
-def test_loading_into_a_named_eventually_consistent_bucket_warns_once(cluster, dumped):
+def test_loading_into_a_named_eventually_consistent_bucket_warns_once(cluster, db, dumped):
+    db.create_bucket("plain", deadline_ms=SETUP_MS)
+
     done = load(cluster, dumped, "--bucket=plain")
 
     assert (done.returncode, done.stdout, done.stderr.count("warning")) == (0, "2 keys written\n", 1)

@@ -1,14 +1,15 @@
-"""The command `dump`: prints the keys of a bucket, or every bucket with its settings, as JSON Lines."""
+"""The command `dump`: prints the settings and keys of one bucket or of all buckets as JSON Lines."""
 
 import os
 import shlex
+import stat
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Annotated
 
-from typer import BadParameter, Option
+from typer import BadParameter, Exit, Option
 
 from zdynamo.backup.marks import MarkWriter
 from zdynamo.cli.commands.kv import R
@@ -22,11 +23,12 @@ from zdynamo.cli.options import (
     check_addresses,
     default_bucket,
 )
-from zdynamo.console import note, progress_bar
+from zdynamo.console import NOT_FOUND, note, progress_bar
 from zdynamo.errors import NotAllowed, RequestError, Unreachable
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.plurals import counted
 from zdynamo.system.interrupts import run_interruptibly
+from zdynamo.system.platforms import IS_WINDOWS
 
 if TYPE_CHECKING:
     from zdynamo.backup.dumper import BucketDump
@@ -48,9 +50,12 @@ def dump(
 ) -> None:
     """Export a bucket, or the whole cluster, as JSON Lines.
 
-    Prints each key with its siblings, types and expiry times, in the format that `zdynamo load` reads. Keys are read at
-    different times, so a dump is not a point-in-time snapshot. With -r 1, one surviving owner per partition suffices.
-    Linearizable buckets always use a majority, so --all applies -r only to the others.
+    Prints the bucket's settings, if it has any, and each key with its siblings, types and expiry times, in the format
+    that `zdynamo load` reads. If the output is a file, other users lose their access to it. The exit code is 3 if the
+    bucket has neither keys nor settings.
+
+    Keys are read at different times, so a dump is not a point-in-time snapshot. With -r 1, one surviving owner per
+    partition suffices. Linearizable buckets always use a majority, so --all applies -r only to the others.
 
     Example: zdynamo dump --bucket carts > carts.json
 
@@ -68,10 +73,9 @@ def dump(
                 await write_buckets(client, os.fsencode(prefix), throttle=not full_speed, r=r)
                 return
             written = await write_keys(client, bucket, os.fsencode(prefix), after, throttle=not full_speed, r=r)
-            advice = "" if written or after else await _advice_if_unknown(client, bucket, r)
-            note(f"{counted(written, 'key')} dumped from bucket {bucket}{advice}")
-            await _note_settings(client, bucket)
+            note(f"{counted(written, 'key')} dumped from bucket {bucket}")
 
+    _hide_from_other_users()
     run_interruptibly(write())
 
 
@@ -125,11 +129,16 @@ async def write_keys(
 ) -> int:
     """Print the dump of one bucket and return its key count. On RequestError, print a resume cursor and re-raise."""
     from zdynamo.backup.dumper import BucketDump
+    from zdynamo.backup.jsonl import format_bucket_line
 
     source = BucketDump(client, bucket, prefix, after, r)
+    configured = [each for each in await client.buckets() if each.name == bucket and not after]
     try:
         with _marked_output(resumes=bool(after)) as marks:
-            return await _print_keys(source, marks, throttle=throttle)
+            _print_lines((format_bucket_line(each, is_sole=True) for each in configured), marks)
+            if not await _print_keys(source, marks, throttle=throttle) and not after:
+                await _exit_if_unknown(client, bucket, r)
+            return source.count
     except RequestError:
         if source.count:
             note(f"{counted(source.count, 'key')} so far; resume with --after {source.cursor}")
@@ -165,35 +174,19 @@ def _print_lines(lines: Iterable[bytes], marks: MarkWriter) -> None:
     sys.stdout.buffer.flush()
 
 
-async def _note_settings(client: "LoopClient", bucket: str) -> None:
-    """Print the command that recreates the bucket's settings, unless they are the defaults."""
-    with suppress(RequestError):  # The dump has succeeded.
-        for info in await client.buckets():
-            if info.name == bucket and (flags := _creation_flags(info)):
-                arguments = [*flags, "--", bucket] if bucket.startswith("-") else [bucket, *flags]
-                command = f"zdynamo bucket create {shlex.join(arguments)}"
-                note(f"the dump omits the bucket's settings; to recreate them before a load, run: {command}")
+def _hide_from_other_users() -> None:
+    """Remove other users' access to the output if it is a file, which the shell has usually made world-readable."""
+    with suppress(OSError):  # The output has no descriptor, or belongs to another user.
+        mode = os.fstat(sys.stdout.fileno()).st_mode
+        if stat.S_ISREG(mode) and not IS_WINDOWS:
+            os.fchmod(sys.stdout.fileno(), stat.S_IMODE(mode) & ~stat.S_IRWXO)
 
 
-def _creation_flags(info: "BucketInfo") -> list[str]:
-    values = {
-        "--consistency": info.consistency != "eventual" and info.consistency,
-        "--conflict": info.conflict != "siblings" and info.conflict,
-        "--expiry": info.expiry_ms and f"{info.expiry_ms}ms",
-        "-r": info.r,
-        "-w": info.w,
-        "--pr": info.pr,
-        "--pw": info.pw,
-    }
-    flags = [word for flag, value in values.items() if value for word in (flag, str(value))]
-    return [*flags, "--grouped"] if info.grouped else flags
-
-
-async def _advice_if_unknown(client: "LoopClient", bucket: str, r: int) -> str:
-    """Return the end of a sentence about a bucket that has neither keys nor settings, or else an empty string."""
+async def _exit_if_unknown(client: "LoopClient", bucket: str, r: int) -> None:
+    """Exit with NOT_FOUND if the bucket has neither keys nor settings."""
     with suppress(RequestError):  # The dump has succeeded, and the cluster may be unable to list its buckets.
-        names = [each.name for each in await client.all_buckets(r=r)]
+        names = [DEFAULT_BUCKET, *(each.name for each in await client.all_buckets(r=r))]
         if bucket not in names:
             similar = "".join(f"try --bucket {shlex.quote(name)}, or " for name in get_close_matches(bucket, names, 1))
-            return f", which has no keys and no settings: {similar}see zdynamo bucket list --all"
-    return ""
+            note(f"bucket {bucket} has no keys and no settings: {similar}see zdynamo bucket list --all")
+            raise Exit(NOT_FOUND)

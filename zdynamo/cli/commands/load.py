@@ -1,4 +1,4 @@
-"""The command `load`: writes keys from JSON Lines, with the same result as applying the lines in order."""
+"""The command `load`: writes keys from JSON Lines, one line after the other."""
 
 import os
 import stat
@@ -15,6 +15,7 @@ from typer import Argument, Option
 from zdynamo.admin.json_values import json_value
 from zdynamo.backup.marks import MarkReader
 from zdynamo.cli.options import (
+    BUCKET_VARIABLE,
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
     FullSpeed,
@@ -28,7 +29,7 @@ from zdynamo.cli.options import (
     standard_input,
 )
 from zdynamo.console import FAILED, note, progress_bar, show_json
-from zdynamo.parsing.text import read_lines
+from zdynamo.parsing.text import split_lines, without_blank
 from zdynamo.plurals import counted
 from zdynamo.system.interrupts import run_interruptibly
 
@@ -36,9 +37,14 @@ if TYPE_CHECKING:
     from zdynamo.backup.loader import Line
 
 LINE_BYTES_MAX = 256 * 2**20  # JSON escapes can make a record of the default maximum size six times as long.
-ENDS_EARLY = "the file is incomplete: it lacks the last line of a dump; unless you filtered it, export it again"
+ENDS_EARLY = (
+    "the file is incomplete: it lacks the end of a dump; export it again, "
+    "or if you filtered it, remove the whitespace at the end of its first line"
+)
+EMPTY = "the input is empty, so it may be incomplete: check that the command that wrote it has succeeded"
+KEPT = "the key {!r} has another value, which was kept: pass --overwrite to replace it"
 UNMARKED = (
-    "the file may be incomplete: it is empty, edited, only part of a dump, or from an earlier release; "
+    "the file may be incomplete: it is edited, only part of a dump, or from an earlier release; "
     "export it again, or compare the number of keys with the number that dump reported"
 )
 NOT_BYTES = (
@@ -56,6 +62,7 @@ LineLimitOption = Annotated[
 CompleteOption = Annotated[
     bool, Option("--expect-complete", help="After loading, exit with 1 unless the input was a whole dump.")
 ]
+OverwriteOption = Annotated[bool, Option("--overwrite", help="Replace keys that have another value, even a newer one.")]
 
 
 def load(
@@ -67,19 +74,22 @@ def load(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
     expects_complete: CompleteOption = False,
+    overwrites: OverwriteOption = False,
 ) -> None:
     """Write keys from JSON Lines, such as the output of dump.
 
-    Each line overwrites its key, so the last line for a key wins. A minimal line is {"key": ..., "value": ...}, and
-    may also have "bucket" and "ttl_ms". Expired lines are skipped. A line that fails is reported with its number,
-    loading continues, and the exit code is 1. With --json, the outcome of every line is printed. Loading stops if the
-    first 20 lines are all invalid, or if a bucket has the wrong type or cannot be created.
+    A minimal line is {"key": ..., "value": ...}, and may also have "bucket" and "ttl_ms". Expired lines are skipped.
 
-    The output of dump --all creates the missing buckets with their settings. For other input, create a linearizable,
-    grouped, counter, set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings
-    fails. A counter, set or map bucket accepts integers, lists or objects respectively.
+    A key that already has another value, even from an earlier line, is kept and reported, and the exit code is 1. With
+    --overwrite, it is replaced. A key that already has the same value is no failure, so a load can be repeated.
 
-    A dump that ends early is loaded with a warning.
+    A line that fails is reported with its number, loading continues, and the exit code is 1. With --json, the outcome
+    of every line is printed. Loading stops if the first 20 lines are all invalid, or if a bucket has the wrong type or
+    cannot be created. If the input is empty or a dump ends early, the exit code is 1.
+
+    A dump creates the missing buckets with their settings. For other input, create a linearizable, grouped, counter,
+    set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails. A counter,
+    set or map bucket accepts integers, lists or objects respectively.
 
     Example: zdynamo load carts.json
     """
@@ -101,48 +111,58 @@ def load(
             if outcomes["resembles_bytes"] == 1:
                 note(f"warning: line {line.number}: {NOT_BYTES}")
         if line.bucket and line.has_other_settings:
-            note(f"warning: bucket {line.bucket.name!r} exists, and keeps settings that differ from line {line.number}")
+            note(f"warning: bucket {line.bucket.name!r} keeps settings that differ from line {line.number}")
         if as_json:
             show_json(_document(line))
-        elif line.error:
-            note(f"line {line.number}: {line.error}")
+        elif error := _error(line):
+            note(f"line {line.number}: {error}")
         advance()
 
     async def run() -> None:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
-            lines = marks.observe(read_lines(stream, line_bytes_max))
-            await load_lines(client, lines, bucket, report, throttle=not full_speed)
+            lines = without_blank(marks.observe(split_lines(stream, line_bytes_max)))
+            await load_lines(
+                client, lines, bucket, report, throttle=not full_speed, overwrites=overwrites,
+                expected_bucket=os.environ.get(BUCKET_VARIABLE),
+            )  # fmt: skip
 
     source = file.open("rb") if file and str(file) != "-" else nullcontext(standard_input("FILE"))
     with source as stream, _progress(stream, as_json=as_json) as advance:
         run_interruptibly(run())
     if not as_json:
-        others = [f"{outcomes[name]} {name}" for name in ("expired", "failed") if outcomes[name]]
+        others = [
+            f"{outcomes[name]} {name}"
+            for name in ("replaced", "unchanged", "kept", "expired", "failed")
+            if outcomes[name]
+        ]
         created = [f"{counted(outcomes['created'], 'bucket')} created"] * bool(outcomes["created"])
-        print(", ".join([*created, f"{counted(outcomes['put'], 'key')} written", *others]))
-    if marks.ends_early:
-        note(f"warning: {ENDS_EARLY}")
-    elif expects_complete and not marks.is_complete and not outcomes["failed"]:
-        note(UNMARKED)
-    if outcomes["failed"] or (expects_complete and not marks.is_complete):
+        print(", ".join([*created, f"{counted(outcomes['written'], 'key')} written", *others]))
+    is_unmarked = expects_complete and not marks.is_complete and not outcomes["failed"]
+    if problem := ENDS_EARLY if marks.ends_early else EMPTY if marks.is_empty else UNMARKED if is_unmarked else "":
+        note(problem)
+    if problem or outcomes["failed"] or outcomes["kept"]:
         raise typer.Exit(FAILED)
 
 
 def _outcome(line: "Line") -> str:
     if line.bucket:
         return "created" if line.bucket.created else "existed"
-    return "failed" if line.error else "expired" if line.is_expired else "put"
+    return "failed" if line.error else line.outcome
+
+
+def _error(line: "Line") -> str:
+    return KEPT.format(json_value(line.stored.key)) if line.stored and _outcome(line) == "kept" else line.error
 
 
 def _document(line: "Line") -> dict[str, object]:
     document: dict[str, object] = {"line": line.number, "key": line.stored and json_value(line.stored.key)}
     if line.settings:
         document["bucket"] = line.settings.bucket
-    if line.error:
-        return document | {"error": line.error}
+    if error := _error(line):
+        return document | {"error": error} | ({} if line.error else {"kept": True})
     if line.bucket:
         return document | {"created": line.bucket.created}
-    return document | ({"written": False, "expired": True} if line.is_expired else {"written": True})
+    return document | {"written": line.outcome == "replaced", line.outcome: True}
 
 
 @contextmanager
