@@ -336,6 +336,16 @@ def test_the_asyncio_client_has_typed_handles(zdynamo_cluster):
     assert asyncio.run(run()) == (PAID, PAID)
 
 
+def test_an_update_of_the_asyncio_client_keeps_unknown_fields(zdynamo_cluster):
+    async def run():
+        async with zdynamo_cluster.async_client("a") as db:
+            await db.put("line", {"unitPrice": "1", "colour": "green"})
+            await db.bucket("default", type=Line).update("line", lambda old: Line(old.unit_price, 2))
+            return (await db.get("line")).value
+
+    assert asyncio.run(run()) == {"unitPrice": "1", "count": 2, "colour": "green"}
+
+
 def test_a_thread_can_read_a_type_while_another_thread_is_first_using_it():
     """msgspec 0.22 caches a type before it has analyzed the fields, which crashes the second thread."""
     interruptions, results = [], []

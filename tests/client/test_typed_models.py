@@ -10,6 +10,7 @@ from types import SimpleNamespace
 from typing import Annotated
 from uuid import UUID, uuid4
 
+import attrs
 import pydantic
 import pytest
 from pydantic import (
@@ -410,3 +411,78 @@ def test_a_rounding_error_near_zero_is_accepted(db):
     handle.put("k", kind(rest=0))
 
     assert handle.get("k").value.rest == pytest.approx(0)
+
+
+class Street(BaseModel):
+    name: str
+
+
+class Customer(BaseModel):
+    full_name: str = Field(alias="fullName")
+    home: Street | None = Field(None, validation_alias=pydantic.AliasChoices("house", "flat"))
+    password: str = Field("", exclude=True)
+
+    @computed_field
+    def initial(self) -> str:
+        return self.full_name[0]
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def accept_former_name(cls, data):
+        return data | {"fullName": data["name"]} if "name" in data else data
+
+
+@pydantic.dataclasses.dataclass
+class Login:
+    name: str
+    password: str = Field("", exclude=True)
+
+
+@attrs.define
+class Visitor:
+    name: str
+
+
+def rename_customer(customer):
+    return customer.model_copy(update={"full_name": "b"})
+
+
+@pytest.mark.parametrize(
+    ("kind", "before", "function", "after"),
+    [
+        (Customer, {"fullName": "a", "password": ""}, rename_customer, {"full_name": "b", "home": None}),
+        (Customer, {"name": "a", "initial": "a"}, rename_customer, {"full_name": "b", "home": None}),
+        (
+            Customer,
+            {"full_name": "a", "flat": {"name": "Quay", "zip": 1}},
+            rename_customer,
+            {"full_name": "b", "home": {"name": "Quay", "zip": 1}},
+        ),
+        (pydantic.RootModel[Street], {"name": "a"}, lambda root: root.model_copy(deep=True), {"name": "a"}),
+        (Login, {"name": "a", "password": "stored"}, lambda _: Login("b"), {"name": "b"}),
+        (Visitor, {"name": "a"}, lambda _: Visitor("b"), {"name": "b"}),
+    ],
+)
+def test_an_update_keeps_unknown_fields_but_no_alias_or_excluded_field(db, kind, before, function, after):
+    db.put("updated", before | {"new": 1})
+
+    db.bucket("default", type=kind).update("updated", function)
+
+    assert db.get("updated").value == after | {"new": 1}
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda handle, value: handle.put("logins", value),
+        lambda handle, value: handle.put_many({"logins": value}),
+        lambda handle, value: handle.update("logins", lambda _: value),
+    ],
+)
+def test_an_excluded_field_of_a_dataclass_is_not_stored(db, write):
+    db.delete("logins")
+
+    with pytest.warns(FieldChangedWarning, match="Login.password"):
+        write(db.bucket("default", type=dict[int, tuple[Login, ...]]), {1: (Login("ada", "secret"),)})
+
+    assert db.get("logins").value == {1: [{"name": "ada"}]}

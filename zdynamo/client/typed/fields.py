@@ -201,7 +201,7 @@ def _path_step(parent: Any, name: Any) -> str:
 def _pair_parts(one: Any, other: Any) -> Iterator[tuple[Any, Any, Any, Stored]]:
     """Yield the name, key or index of each part of `one`, its value in both arguments, and its stored form."""
     if not _is_collection(one.__class__):
-        for name, stored in _fields_of(one).items():
+        for name, stored in fields_of(one).items():
             yield name, getattr(one, name, None), getattr(other, name, None), stored
         if getattr(one, "__pydantic_extra__", None):  # A method can hide an extra field from `getattr`.
             for name, extra in one.__pydantic_extra__.items():
@@ -218,7 +218,7 @@ def _pair_parts(one: Any, other: Any) -> Iterator[tuple[Any, Any, Any, Stored]]:
             yield member, member, members[member], Stored.AS_GIVEN
 
 
-def _fields_of(value: Any) -> dict[str, Stored]:
+def fields_of(value: Any) -> dict[str, Stored]:
     """Return the declared fields of an object, or else its attributes, each with its stored form."""
     fields = dict(_declared_fields(value.__class__) or _attributes(getattr(value, "__dict__", ())))
     for name, field in optional_fields(value.__class__):

@@ -5,7 +5,7 @@ input: a password's hash, for example, can exceed the password's length limit. C
 that no hook or validator can have set. That depends on which of them a class declares, and never on their code.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import is_dataclass
 from functools import lru_cache
@@ -27,14 +27,29 @@ CONVERTING_SETTINGS = ("str_to_lower", "str_to_upper")
 HOOKS = ("__post_init__", "__attrs_post_init__", "__attrs_init__")  # attrs adds the last next to a custom `__init__`.
 
 
-def has_pydantic_dataclass(described: Any, seen: set[int]) -> bool:
-    """Return True if msgspec's description of a type contains a pydantic dataclass. A type can contain itself."""
+def has_pydantic_dataclass(described: Any) -> bool:
+    """Return True if msgspec's description of a type contains a pydantic dataclass."""
+    return any(map(_pydantic_class, _descriptions_in(described, seen=set())))
+
+
+def has_excluded_field(described: Any) -> bool:
+    """Return True if the description contains a dataclass with a field that pydantic can exclude."""
+    classes = (
+        _class_of(each) for each in _descriptions_in(described, set()) if isinstance(each, inspect.DataclassType)
+    )
+    fields = (field for kind in classes for field in getattr(kind, "__pydantic_fields__", {}).values())
+    return any(field.exclude or getattr(field, "exclude_if", None) for field in fields)
+
+
+def _descriptions_in(described: Any, seen: set[int]) -> Iterator[Any]:
+    """Yield a description and all nested ones. A type can contain itself."""
     if isinstance(described, tuple):
-        return any(has_pydantic_dataclass(each, seen) for each in described)
-    if not isinstance(described, inspect.Type | inspect.Field) or id(described) in seen:
-        return False
-    seen.add(id(described))
-    return _pydantic_class(described) is not None or has_pydantic_dataclass(astuple(described), seen)
+        for each in described:
+            yield from _descriptions_in(each, seen)
+    elif isinstance(described, inspect.Type | inspect.Field) and id(described) not in seen:
+        seen.add(id(described))
+        yield described
+        yield from _descriptions_in(astuple(described), seen)
 
 
 def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False, enclosing: tuple[Any, ...] = ()) -> None:
@@ -61,7 +76,7 @@ def validate_dataclasses(described: Any, data: Any, *, is_valid: bool = False, e
 
 @lru_cache
 def _nests_pydantic_dataclass(kind: Any) -> bool:
-    return has_pydantic_dataclass(astuple(inspect.type_info(kind)), seen=set())
+    return has_pydantic_dataclass(astuple(inspect.type_info(kind)))
 
 
 def _construct(described: Any, data: dict[str, Any], enclosing: tuple[Any, ...]) -> Any:
@@ -89,7 +104,7 @@ def _rejects_stored(
     declared = next((each for each in described.fields if each.name == name), None)
     if declared is None or name not in data:  # The field is forbidden or missing, unless a validator renamed it.
         return data.keys() != {each.name for each in described.fields}
-    if inner_path and has_pydantic_dataclass(declared, seen=set()):  # The inner class is judged separately.
+    if inner_path and has_pydantic_dataclass(declared):  # The inner class is judged separately.
         return False
     kind = _pydantic_class(described)
     if violation["type"] == "unexpected_keyword_argument" or _has_validator(kind, name):  # The class sets the field.

@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from zdynamo.client.api.resolvers import FixedResolver
 from zdynamo.client.engine.calls import T
@@ -25,7 +26,9 @@ from zdynamo.client.typed.fields import (
     run_validators,
 )
 from zdynamo.client.typed.models import UNFIT, from_plain, is_model, to_plain
-from zdynamo.client.typed.pydantic_dataclasses import has_pydantic_dataclass, validate_dataclasses
+from zdynamo.client.typed.parts import omit_excluded
+from zdynamo.client.typed.pydantic_dataclasses import has_excluded_field, has_pydantic_dataclass, validate_dataclasses
+from zdynamo.client.typed.unknown_fields import UnknownFields
 from zdynamo.client.values import Resolver, Value, decode_value, encode_value, value_of_key
 from zdynamo.errors import FieldChangedWarning, Malformed
 
@@ -75,6 +78,9 @@ class ValueType(Struct, frozen=True, dict=True):
             return Value(siblings, plain.context, TypedResolver(self, key, plain), plain.expires_ms)
         return Value(siblings, plain.context, plain.resolver, plain.expires_ms)
 
+    def start_update(self, key: str | bytes) -> "TypedUpdate":
+        return TypedUpdate(self, key)
+
     def _encode(self, value: object) -> tuple[Encoded, list[Difference]]:
         """Return the data to store, and the differences that the class may intend. Raise for any other difference.
 
@@ -108,6 +114,8 @@ class ValueType(Struct, frozen=True, dict=True):
     def _round_trip(self, value: object) -> tuple[Encoded, Any]:
         """Return the encoded value, and the result of reading it."""
         plain = _apply(to_plain, value)
+        if _has_excluded_field(self.annotation):
+            omit_excluded(value, plain)
         encoded = _apply(encode_value, plain)
         return encoded, self._from_plain(decode_value(*encoded))
 
@@ -152,6 +160,51 @@ class TypedResolver(Struct, frozen=True):
         return self.value_type._load(self.key, self.plain.value)
 
 
+class TypedUpdate:
+    """The conversions of one `update`. Each write keeps the unknown fields of the latest read."""
+
+    def __init__(self, value_type: ValueType, key: str | bytes) -> None:
+        self._type = value_type
+        self._key = key
+        self._unknown: list[UnknownFields] = []  # For each sibling that has any.
+
+    def read(self, outcome: Outcome, resolver: Resolver) -> Value:
+        """Convert the outcome of a get. Raises: RequestError, Malformed."""
+        found = self._type.value_of(self._key, outcome, resolver)
+        if isinstance(merge := found.resolver, TypedResolver):
+            return replace(found, resolver=lambda _: self._load_merged(merge.plain.value))
+        self._remember(found.siblings, value_of_key(self._key, outcome, None).siblings)
+        return found
+
+    def encode(self, value: object) -> Encoded:
+        """Encode the new value. Raises: TypeError if it does not fit, or if an unknown field cannot be kept."""
+        encoded = self._type.encode_value(self._key, value)
+        if not self._unknown:
+            return encoded
+        plain = decode_value(*encoded)
+        try:
+            for fields in self._unknown:
+                fields.add_to(value, plain)
+        except ValueError as error:
+            raise TypeError(self._type._describe(self._key, "the stored value", error)) from None
+        return encode_value(plain)
+
+    def _load_merged(self, plain: Any) -> Any:
+        """Convert the result of a bucket's merge function, which has merged the unknown fields too."""
+        value = self._type._load(self._key, plain)
+        self._remember([value], [plain])
+        return value
+
+    def _remember(self, values: list[Any], stored: list[Any]) -> None:
+        pairs = zip(values, stored, strict=True)
+        self._unknown = list(filter(None, (UnknownFields(*pair, self._type._from_plain) for pair in pairs)))
+
+
+@lru_cache
+def _has_excluded_field(annotation: Any) -> bool:
+    return has_excluded_field(msgspec.inspect.type_info(annotation))
+
+
 @lru_cache
 def _inspect_type(annotation: Any) -> msgspec.inspect.Type | None:
     """Return the description of a type if it contains a pydantic dataclass.
@@ -161,7 +214,7 @@ def _inspect_type(annotation: Any) -> msgspec.inspect.Type | None:
     described = msgspec.inspect.type_info(annotation)
     if isinstance(described, msgspec.inspect.CustomType) and not is_model(annotation):
         raise TypeError("not a supported type")
-    return described if has_pydantic_dataclass(described, seen=set()) else None
+    return described if has_pydantic_dataclass(described) else None
 
 
 def _normalize(value: object) -> object:

@@ -1,0 +1,81 @@
+"""Pairs the parts of a typed value with their places in its plain data."""
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping, Set
+from itertools import chain
+from typing import Any
+
+from zdynamo.client.typed.fields import SEQUENCES, fields_of
+from zdynamo.client.typed.models import UNFIT, is_excluded, to_plain
+
+CONTAINERS = (dict, list, tuple)
+ITEMS = (*SEQUENCES, Set)
+
+
+def find_parts(value: Any, plain: Any) -> Iterator[tuple[Any, Any, Any]]:
+    """Yield the name, key or index of each part that `plain` contains, the part, and its key or index in `plain`."""
+    if isinstance(value, ITEMS):
+        yield from _find_items(list(value), plain)
+        return
+    places = {str(place): place for place in places_in(plain)}
+    is_mapping = isinstance(value, Mapping)
+    for name in value if is_mapping else fields_of(value):
+        for spelling in [try_to_plain(name)] if is_mapping else _spellings(value, name):
+            if str(spelling) in places:
+                yield name, value[name] if is_mapping else getattr(value, name, None), places[str(spelling)]
+                break
+
+
+def places_in(plain: Any) -> Iterable[Any]:
+    return plain if isinstance(plain, dict) else range(len(plain))
+
+
+def try_to_plain(value: Any) -> Any:
+    """Return the plain data, or None. A class can read a value that it cannot write."""
+    try:
+        return to_plain(value)
+    except UNFIT:
+        return None
+
+
+def omit_excluded(value: Any, plain: Any) -> None:
+    """Remove the fields that pydantic dataclasses exclude from the plain data of a value. msgspec includes them."""
+    if not isinstance(plain, CONTAINERS):
+        return
+    declared = getattr(value, "__pydantic_fields__", {})
+    for name, part, place in find_parts(value, plain):
+        if name in declared and isinstance(plain, dict) and is_excluded(declared[name], part):
+            del plain[place]
+        else:
+            omit_excluded(part, plain[place])
+
+
+def _spellings(value: Any, name: str) -> list[Any]:
+    """Return the keys or indexes under which a field can be stored, in the order in which its class tries them."""
+    if config := getattr(value, "__struct_config__", None):
+        index = value.__struct_fields__.index(name)
+        return [index + (config.tag is not None) if config.array_like else value.__struct_encode_fields__[index]]
+    alias = getattr(getattr(value, "__pydantic_fields__", {}).get(name), "validation_alias", None)
+    return [*filter(None, getattr(alias, "choices", [alias])), name]
+
+
+def _find_items(items: list[Any], plain: Any) -> Iterator[tuple[int, Any, int]]:
+    """Pair items by their scalar fields, because a set or a validator can reorder them. Pair the rest in order."""
+    if isinstance(plain, dict) or not any(isinstance(each, CONTAINERS) for each in plain):
+        return
+    known = list(map(try_to_plain, items))
+    objects = [each for each in chain(known, plain) if isinstance(each, dict)]
+    names = list(set.intersection(*map(set, objects))) if objects else []
+
+    def summarize(item: Any) -> str:
+        fields = [item[name] for name in names] if isinstance(item, dict) else []
+        return repr([field for field in fields if not isinstance(field, CONTAINERS)])
+
+    places: defaultdict[str, deque[int]] = defaultdict(deque)
+    for place, each in enumerate(plain):
+        places[summarize(each)].append(place)
+    matches = [equal.popleft() if (equal := places[summarize(each)]) else None for each in known]
+    rest = deque(sorted(chain(*places.values())))
+    for index, match in enumerate(matches):
+        if match is not None or rest:
+            yield index, items[index], rest.popleft() if match is None else match

@@ -1,0 +1,157 @@
+"""Carries the stored fields that a class does not know from the read of an `update` to its write.
+
+A field is unknown if the class reads the same whatever the field contains. Unlike a list of declared names, this test
+also recognizes aliases, and the former names that a validator accepts.
+"""
+
+from collections import defaultdict, deque
+from collections.abc import Callable
+from copy import deepcopy
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.client.typed.fields import find_differences
+from zdynamo.client.typed.parts import CONTAINERS, ITEMS, find_parts, places_in, try_to_plain
+
+PROBE = [{"": ["probe"]}]  # Replaces a field. A class that reads the field rejects this, or returns another value.
+REMEDY = "update the key with a class that has every stored field, or overwrite it with put"
+
+
+class Origin(Struct):
+    """An object or collection as it was read. The function of the update may change `value` in place."""
+
+    value: Any
+    unknown: dict[Any, Any]
+    parts: dict[Any, "Origin"]
+    has_unknown: bool  # At any depth.
+    snapshot: str = ""  # For an item of a list or set, its known fields when it was read.
+
+
+class UnknownFields:
+    """The unknown fields of one stored value. Create it before the value that was read can change."""
+
+    def __init__(self, value: Any, stored: Any, load: Callable[[Any], Any]) -> None:
+        self._stored = stored
+        self._load = load
+        self._is_ignored: dict[tuple[Any, ...], bool] = {}  # Objects of one shape share the result of a probe.
+        self._origins: dict[int, Origin] = {}  # By the identity of their value.
+        self._root = self._collect(value, stored) if _has_more(stored, try_to_plain(value)) else None
+
+    def __bool__(self) -> bool:
+        return self._root is not None and self._root.has_unknown
+
+    def add_to(self, value: Any, plain: Any) -> None:
+        """Add the fields to the plain data of a new value. Raises: ValueError if that could misplace or lose one."""
+        before = deepcopy(plain)
+        self._add(value, plain, self._root)
+        if not self._reads_same(before, plain):
+            raise ValueError(f"its unknown fields would change the new value: {REMEDY}")
+
+    def _collect(self, value: Any, stored: Any) -> Origin | None:
+        if not isinstance(stored, CONTAINERS):
+            return None
+        value = _unwrap(value)
+        found = list(find_parts(value, stored))
+        parts = {name: origin for name, part, place in found if (origin := self._collect(part, stored[place]))}
+        unknown = {} if isinstance(value, ITEMS) else self._find_unknown(value, stored, {place for *_, place in found})
+        origin = Origin(value, unknown, parts, bool(unknown) or any(part.has_unknown for part in parts.values()))
+        if origin.has_unknown and isinstance(value, ITEMS):
+            for part in parts.values():
+                part.snapshot = repr(try_to_plain(part.value))
+        self._origins[id(value)] = origin
+        return origin
+
+    def _find_unknown(self, value: Any, stored: Any, declared: set[Any]) -> dict[Any, Any]:
+        """Return the fields of a stored object that its class neither declares, writes, computes nor reads."""
+        if len(declared) == len(stored):
+            return {}
+        written = places_in(try_to_plain(value) or ())
+        known = frozenset((*declared, *written, *getattr(value, "__pydantic_computed_fields__", ())))
+        others = [place for place in places_in(stored) if place not in known]
+        return {place: stored[place] for place in others if self._ignores((type(value), known, place), stored, place)}
+
+    def _ignores(self, shape: tuple[Any, ...], stored: Any, place: Any) -> bool:
+        if shape not in self._is_ignored:
+            before = deepcopy(self._stored)
+            field = stored[place]
+            stored[place] = PROBE
+            self._is_ignored[shape] = self._reads_same(before, self._stored)
+            stored[place] = field
+        return self._is_ignored[shape]
+
+    def _reads_same(self, plain: Any, other: Any) -> bool:
+        """Return True if the class reads both alike, apart from defaults that differ on each read."""
+        try:
+            first, second, third = (self._load(deepcopy(each)) for each in (plain, plain, other))
+        except Exception:  # A validator can raise anything for a probe.
+            return False
+        unstable = {each.path for each in find_differences(first, second)}
+        return all(each.path in unstable for each in find_differences(first, third))
+
+    def _add(self, value: Any, plain: Any, in_place: Origin | None) -> None:
+        """Add the fields of the same object if it was read, and otherwise those of the object that it replaces."""
+        if not isinstance(plain, CONTAINERS):
+            return
+        value = _unwrap(value)
+        origin = self._origins.get(id(value)) or (in_place if in_place and _is_like(value, in_place.value) else None)
+        found = list(find_parts(value, plain))
+        parts = origin.parts if origin else {}
+        if origin and isinstance(value, ITEMS):
+            parts = self._match_items(origin, {index: _unwrap(item) for index, item, _ in found})
+        for name, part, place in found:
+            self._add(part, plain[place], parts.get(name))
+        for place, field in origin.unknown.items() if origin else ():
+            if isinstance(plain, list) and place == len(plain):  # A struct with `array_like`.
+                plain.append(field)
+            elif (plain.setdefault(place, field) if isinstance(plain, dict) else plain[place]) not in [field]:
+                raise ValueError(f"its siblings differ in the unknown field {place!r:.80}: {REMEDY}")
+
+    def _match_items(self, origin: Origin, items: dict[int, Any]) -> dict[int, Origin]:
+        """Return the origins of the items that are unchanged copies. A position does not identify an item.
+
+        Raises:
+            ValueError: An item with unknown fields is gone, and a new item may or may not be its successor.
+        """
+        present = set(map(id, items.values()))
+        gone: defaultdict[str, deque[Origin]] = defaultdict(deque)
+        for part in origin.parts.values():
+            if id(part.value) not in present:
+                gone[part.snapshot].append(part)
+        matches: dict[int, Origin] = {}
+        doubtful: set[object] = set()  # The class of each new item, and the snapshot of each copy.
+        for index, item in items.items():
+            if id(item) not in self._origins:
+                if equal := gone[repr(try_to_plain(item))]:
+                    matches[index] = equal.popleft()
+                doubtful.add(matches[index].snapshot if index in matches else type(item))
+        for part in (part for parts in gone.values() for part in parts):
+            if part.has_unknown and doubtful & {part.snapshot, type(part.value)}:
+                raise ValueError(
+                    f"a list or set item of class {type(part.value).__name__} has unknown fields, and was changed or "
+                    f"replaced: change it in place, remove and add items in separate updates, {REMEDY}"
+                )
+        return matches
+
+
+def _has_more(stored: Any, written: Any) -> bool:
+    """Return True if stored data may have a field that its class would not write. This check is cheap."""
+    if not isinstance(stored, CONTAINERS) or stored == written:
+        return False
+    if isinstance(stored, dict) and isinstance(written, dict):
+        return any(name not in written or _has_more(part, written[name]) for name, part in stored.items())
+    if isinstance(stored, list) and isinstance(written, list | tuple):
+        return len(stored) > len(written) or any(map(_has_more, stored, written))
+    return True
+
+
+def _unwrap(value: Any) -> Any:
+    """Return the root of a pydantic `RootModel`, which is stored in its place."""
+    return _unwrap(value.root) if getattr(value, "__pydantic_root_model__", False) else value
+
+
+def _is_like(value: Any, other: Any) -> bool:
+    """Return False if a union has changed to another class, to which the unknown fields do not belong."""
+    return type(value) is type(other) or any(
+        isinstance(value, kind) and isinstance(other, kind) for kind in (ITEMS, dict)
+    )
