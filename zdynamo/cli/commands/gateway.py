@@ -50,7 +50,7 @@ def gateway(
         typer.Option(
             "--name",
             metavar="TEXT",
-            help="An additional Host name to accept on loopback, such as a proxy's; repeatable.",
+            help="An additional Host name to accept on loopback or without a token, such as a proxy's; repeatable.",
         ),
     ] = None,
     log_level: LogLevel = None,
