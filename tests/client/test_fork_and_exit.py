@@ -110,7 +110,7 @@ def test_exit_handlers_and_finalizers_can_still_store(cluster):
 
 
 @pytest.mark.slow
-def test_calls_in_flight_do_not_delay_the_end_of_a_program(cluster):
+def test_reads_in_flight_do_not_delay_the_end_of_a_program(cluster):
     program = """
 import sys
 from zdynamo import Client
@@ -118,7 +118,7 @@ from zdynamo import Client
 for address in sys.argv[1], "127.0.0.1:1":
     client = Client(address, deadline_ms=600_000)
     for number in range(100):
-        client.submit_put(str(number), number)
+        client.submit_get(str(number))
 """
     with ScriptedNode(cluster, lambda _: None) as node:
         result = run_python(program, node.address)

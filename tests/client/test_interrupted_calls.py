@@ -115,7 +115,7 @@ def test_waiting_ends_after_the_deadline_even_if_the_io_thread_is_gone():
     over_ms = -GRACE_MS  # the deadline and the grace after it have just passed
 
     with pytest.raises(errors.DeadlineExceeded, match="I/O thread was stalled"):
-        wait_for_outcome(SimpleQueue(), over_ms)
+        wait_for_outcome(SimpleQueue(), CallFuture(over_ms))
     with pytest.raises(errors.DeadlineExceeded):
         CallFuture(over_ms).result()
     assert isinstance(CallFuture(over_ms).exception(), errors.DeadlineExceeded)

@@ -39,14 +39,16 @@ class Cluster:
             for event in (Answered(A, TOPOLOGY), *map(Connected, (A, B, C))):
                 self.step(core, event)
 
-    def put(self, deadline_ms=5_000, *, key=None, value=b"", client=0):
+    def put(self, deadline_ms=5_000, *, key=None, value=b"", client=0, follows_progress=False):
         put = call(self._request(key, value), deadline_ms, at_ms=self.now_ms)
+        put.follows_progress = follows_progress
         self.step(self.cores[client], put)
         return put
 
-    def put_many(self, keys, deadline_ms=5_000):
+    def put_many(self, keys, deadline_ms=5_000, *, follows_progress=False):
         requests = [self._request(key) for key in keys]
         batch = Batch(requests, read=list, deadline_ms=deadline_ms, due_ms=self.now_ms + deadline_ms)
+        batch.follows_progress = follows_progress
         self.step(self.cores[0], batch)
         return batch
 

@@ -131,9 +131,8 @@ class Cell:
             result = method(bucket=self.bucket, deadline_ms=deadline_ms, **self.arguments)
             if self.row.method == "keys":
                 list(result)
-            if self.row.method.endswith("_many") and isinstance(result[self.key], Exception):
-                raise result[self.key]
-        except errors.RequestError as error:
+        except errors.RequestError as raised:
+            error = raised.errors[self.key] if isinstance(raised, errors.BatchFailed) else raised
             return "refused" if isinstance(error, errors.Refused) and not error.retry else "unavailable"
         return "ok"
 

@@ -7,21 +7,13 @@ from opentelemetry import trace
 from opentelemetry.trace import Span, SpanKind, TracerProvider
 
 from zdynamo.client.engine.calls import Batch, Call, Submission
-from zdynamo.client.engine.outcomes import DeadlinePassed, DriverEnded, IoFailed, NoNodeReached, NothingSent
+from zdynamo.client.engine.outcomes import CLIENT_OUTCOME_NAMES
 from zdynamo.protocol.client import DataRequest
-from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
+from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.protocol.traces import NOT_SAMPLED
 from zdynamo.tracing.spans import FAILED, REQUESTS, end, of_key, trace_of
 
 MANY = "zdynamo.client.many"
-OUTCOMES: dict[type, str] = {
-    **OUTCOME_NAMES,
-    DeadlinePassed: "deadline_exceeded",
-    NoNodeReached: "unreachable",
-    NothingSent: "overloaded",
-    IoFailed: "failed",
-    DriverEnded: "failed",
-}
 
 
 class CallSpans:
@@ -76,7 +68,7 @@ class SpanEnd:
 
 
 def _outcome(outcome: Any) -> str:
-    return OUTCOMES.get(type(outcome), "unexpected")
+    return CLIENT_OUTCOME_NAMES.get(type(outcome), "unexpected")
 
 
 def _batch_outcome(outcomes: list[Any]) -> str:

@@ -7,7 +7,7 @@ from support.capacity import Cluster
 from zdynamo.client.engine.events import Cancelled, Disconnected
 from zdynamo.client.engine.flow.control import RESERVED_PLACES
 from zdynamo.client.engine.flow.window import WINDOW
-from zdynamo.client.engine.outcomes import NOT_STARTED, NoNodeReached
+from zdynamo.client.engine.outcomes import NO_PROGRESS, NOT_STARTED, NoNodeReached
 from zdynamo.keyspace import partition_of
 from zdynamo.protocol.client import Found, SiblingValue
 
@@ -15,12 +15,12 @@ KEYS = [b"key-%d" % number for number in range(3_000)]
 slow = pytest.mark.slow
 
 
-def gather(cluster, keys, deadline_ms=5_000):
-    return [cluster.put(deadline_ms, key=key) for key in keys]
+def gather(cluster, keys, deadline_ms=5_000, **options):
+    return [cluster.put(deadline_ms, key=key, **options) for key in keys]
 
 
-def put_many(cluster, keys, deadline_ms=5_000):
-    return [cluster.put_many(keys, deadline_ms)]
+def put_many(cluster, keys, deadline_ms=5_000, **options):
+    return [cluster.put_many(keys, deadline_ms, **options)]
 
 
 def group_of(keys, value_bytes=0):
@@ -67,6 +67,37 @@ def test_the_part_of_a_burst_that_cannot_finish_is_refused(submit):
 
     assert cluster.successes(burst) >= 0.9 * 5 * 450
     assert cluster.outcomes(burst).count(NOT_STARTED) == 3_000 - cluster.successes(burst)
+
+
+@pytest.mark.parametrize("submit", [gather, put_many])
+def test_a_burst_that_follows_progress_outlasts_its_deadline_and_blocks_no_other_call(submit):
+    cluster = Cluster(4_000)
+    burst = submit(cluster, KEYS[:1_500], deadline_ms=250, follows_progress=True)
+    cluster.run(100)
+
+    assert cluster.successes(submit(cluster, KEYS[-5:], deadline_ms=250)) == 5
+    assert cluster.successes(burst) == 1_500
+
+
+def test_batches_that_follow_progress_take_turns():
+    cluster = Cluster(4_000)
+
+    batches = [cluster.put_many(KEYS[at : at + 1_200], 250, follows_progress=True) for at in (0, 1_200)]
+
+    assert cluster.successes(batches) == 2_400
+
+
+@pytest.mark.parametrize("submit", [gather, put_many])
+def test_a_burst_that_follows_progress_ends_one_deadline_after_its_last_success(submit):
+    cluster = Cluster(4_000)
+    burst = submit(cluster, KEYS, deadline_ms=250, follows_progress=True)
+    cluster.run(280)
+
+    cluster.stalled_keys.update(KEYS)
+    stalled_at_ms = cluster.busy_until_ms
+
+    assert cluster.outcomes(burst)[-1] == NO_PROGRESS
+    assert cluster.now_ms <= stalled_at_ms + 255
 
 
 @pytest.mark.parametrize("submit", [pytest.param(gather, marks=slow), put_many])

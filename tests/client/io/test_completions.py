@@ -97,13 +97,13 @@ def test_at_the_limit_of_blocked_workers_a_future_waits_for_a_free_one(monkeypat
     monkeypatch.setattr("zdynamo.client.io.futures.THREADS_MAX", 1)
     monkeypatch.setattr("zdynamo.client.io.futures.BLOCKED_AFTER_S", 0)
     queue, blocked, released = FutureQueue(), SimpleQueue(), Event()
-    waiting = CallFuture(within_ms=int(WITHIN_S * 1000))
+    waiting = CallFuture(deadline_ms=int(WITHIN_S * 1000))
 
     def block(_):
         blocked.put(get_ident())
         released.wait(WITHIN_S)
 
-    queue.put(CallFuture(waiting.within_ms), block, None)
+    queue.put(CallFuture(waiting.deadline_ms), block, None)
     worker = blocked.get(timeout=WITHIN_S)
     queue.put(waiting, lambda _: get_ident(), None)
     queue.check_workers()

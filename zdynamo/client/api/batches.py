@@ -18,6 +18,7 @@ def batch_of(
     read: Callable[..., T],
     deadline_ms: int,
     *,
+    follows_progress: bool,
     return_exceptions: bool,
     passes_key: bool = False,
 ) -> Batch[dict[K, T | ZdynamoError]]:
@@ -58,4 +59,4 @@ def batch_of(
             raise BatchFailed(results, errors, may_be_applied=is_unknown or Done in map(type, outcomes))
         return results
 
-    return Batch(sent, read=answers, deadline_ms=deadline_ms)
+    return Batch(sent, read=answers, deadline_ms=deadline_ms, follows_progress=follows_progress)

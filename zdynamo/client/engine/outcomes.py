@@ -8,6 +8,7 @@ from zdynamo import errors
 from zdynamo.plurals import counted
 from zdynamo.protocol import client as messages
 from zdynamo.protocol.linearizable import version_in
+from zdynamo.protocol.request_types import OUTCOME_NAMES
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
 CLOSED = "the client is closed; a write in flight may or may not have been stored"
@@ -48,6 +49,10 @@ NOT_STARTED = NothingSent(
     "the request was not sent because this client has more work than the cluster can finish within the deadline; "
     "send fewer requests at a time, or increase the deadline"
 )
+NO_PROGRESS = NothingSent(
+    "the request was not sent because the requests before it made no progress within the deadline; "
+    "check the cluster's status, or increase the client's deadline"
+)
 
 
 class IoFailed(Struct, frozen=True):
@@ -64,6 +69,14 @@ class DriverEnded(Struct, frozen=True):
 
 
 Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | IoFailed | DriverEnded
+CLIENT_OUTCOME_NAMES: dict[type, str] = {
+    **OUTCOME_NAMES,
+    DeadlinePassed: "deadline_exceeded",
+    NoNodeReached: "unreachable",
+    NothingSent: "overloaded",
+    IoFailed: "failed",
+    DriverEnded: "failed",
+}
 
 
 def is_unavailable(outcome: Outcome | None) -> bool:

@@ -3,12 +3,22 @@
 from _queue import Empty, SimpleQueue  # not from `queue`, where gevent puts its own
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, Protocol
 
 from zdynamo.errors import DeadlineExceeded, ZdynamoError
 from zdynamo.system.greenlets import new_queue
+from zdynamo.system.monotonic import now_ms
 
 GRACE_MS = 1_000  # A call fails this long after its deadline even if the I/O thread is stalled.
+
+
+class HasDeadline(Protocol):
+    """A submission or its future."""
+
+    deadline_ms: int
+
+    @property
+    def due_ms(self) -> int: ...
 
 
 def complete(future: Any, read: Callable[[Any], Any], outcome: Any) -> None:
@@ -25,16 +35,23 @@ def complete(future: Any, read: Callable[[Any], Any], outcome: Any) -> None:
         future.set_result(value)
 
 
-def wait_for_outcome(outcomes: "SimpleQueue[Any]", deadline_ms: int) -> Any:
-    """Wait for the I/O thread to queue the outcome. Raises: DeadlineExceeded.
+def wait_for_outcome(outcomes: "SimpleQueue[Any]", call: HasDeadline) -> Any:
+    """Wait for the I/O thread to queue the outcome. It may postpone the deadline meanwhile. Raises: DeadlineExceeded.
 
     An exception from a signal handler can leave a Condition or Future permanently locked. A SimpleQueue is safe because
     its `put` never blocks.
     """
-    try:
-        return outcomes.get(timeout=max(0, deadline_ms + GRACE_MS) / 1000)
-    except Empty:
-        raise overdue(deadline_ms) from None
+    while True:
+        try:
+            return outcomes.get(timeout=seconds_left(call))
+        except Empty:
+            if not seconds_left(call) and outcomes.empty():
+                raise overdue(call.deadline_ms) from None
+
+
+def seconds_left(call: HasDeadline) -> float:
+    """Return the time until the end of a call's deadline and grace period, or zero after it."""
+    return max(0, call.due_ms + GRACE_MS - now_ms()) / 1000
 
 
 def pause(for_s: float) -> None:

@@ -6,14 +6,28 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zdynamo.client.engine.calls import Submission, T
+from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.outcomes import DriverEnded
 from zdynamo.client.io.completions import complete
+from zdynamo.client.io.writes import WriteTracking
+from zdynamo.system.monotonic import now_ms
 
 
 def _unchanged(outcome: Any) -> Any:
     return outcome
+
+
+class SubmittedFuture(WriteTracking, asyncio.Future[Any]):
+    """The future of `submit_*`. Its finalizer replaces that of asyncio, which logs every unread failure in full."""
+
+    def cancel(self, msg: Any = None) -> bool:
+        self._release()
+        return super().cancel(msg)
+
+    @property
+    def is_read(self) -> bool:  # type: ignore[override]  # asyncio records it, because `await` bypasses `result`.
+        return self.done() and not self._log_traceback
 
 
 class LoopDelivery:
@@ -25,10 +39,10 @@ class LoopDelivery:
         self._unsent: defaultdict[Driver, list[Submission[Any]]] = defaultdict(list)
         self._flush_due_ms: int | None = None  # The deadline of the last call for which a flush was scheduled.
 
-    def future_of(self, submission: Submission[Any], read: Callable[[Any], T] = _unchanged) -> "asyncio.Future[T]":
-        """Return a future for `read(outcome)` of the submission."""
-        future: asyncio.Future[T] = self.loop.create_future()
-        submission.completion = partial(self.add, future, read)
+    def future_of(self, submission: Submission[Any]) -> "asyncio.Future[Any]":
+        """Return a future for the outcome of the submission."""
+        future = self.loop.create_future()
+        submission.completion = partial(self.add, future, _unchanged)
         return future
 
     def submit_soon(self, driver: Driver, submission: Submission[Any]) -> None:
@@ -46,6 +60,9 @@ class LoopDelivery:
         self._flush_due_ms = None
         while self._unsent:
             driver, submissions = self._unsent.popitem()
+            for submission in submissions:
+                if submission.follows_progress:  # Other tasks may have spent its deadline on encoding their batches.
+                    submission.due_ms = now_ms() + submission.deadline_ms
             try:
                 driver.submit(*submissions)
             except Exception as error:  # For example, the I/O thread cannot be started.

@@ -1,0 +1,280 @@
+"""Closing and exiting wait for submitted writes, and an unread failure is logged."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from textwrap import dedent
+
+import pytest
+from harness.cluster import wait_until
+from support.clusters import WITHIN_S
+from support.scripted_node import ScriptedCluster, ScriptedNode
+
+from zdynamo import AsyncClient, Client, errors
+from zdynamo.client.engine.flow.window import WINDOW
+from zdynamo.client.io import writes
+from zdynamo.protocol.client import Put, Refused
+from zdynamo.testkit import simulate
+
+KEYS = [b"%d" % number for number in range(WINDOW + 50)]
+UNREAD = "submitted writes may not be stored, and their futures were not read: "
+FOREVER_MS = 600_000
+
+
+@pytest.fixture
+def cluster():
+    return ScriptedCluster()
+
+
+@pytest.fixture
+def node(cluster):
+    """A node that refuses puts of the key `secret`, and ignores those of the key `ignored`."""
+
+    def script(request):
+        if isinstance(request, Put) and request.key == b"secret":
+            return Refused(request.request, "the key is secret")
+        return None if isinstance(request, Put) and request.key == b"ignored" else cluster.answer(request)
+
+    with ScriptedNode(cluster, script) as node:
+        yield node
+
+
+@pytest.fixture(autouse=True)
+def forget_earlier_failures(monkeypatch):
+    monkeypatch.setattr(writes, "_by_process", {})
+
+
+@pytest.mark.parametrize("error", [SystemExit, ValueError])
+def test_a_block_that_raises_waits_for_its_writes(cluster, node, error):
+    with pytest.raises(error), Client(node.address) as client:
+        for key in KEYS:
+            client.bucket("default").submit_put(key, 1)
+        raise error
+
+    assert set(cluster.values) == set(KEYS)
+
+
+def test_an_async_block_waits_for_its_writes(node):
+    async def main():
+        async with AsyncClient(node.address) as client:
+            futures = [client.submit_put(key, 1) for key in KEYS]
+        return [future.result() for future in futures]
+
+    assert asyncio.run(main()) == [b"context of " + key for key in KEYS]
+
+
+def test_a_simulated_client_waits_for_its_writes():
+    sim = simulate()
+    with sim.client() as client:
+        client.submit_put("k", 1)
+
+    assert sim.client().get("k").value == 1
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_closing_waits_for_the_writes_that_callbacks_submit(cluster, node, kind):
+    async def main():
+        client = kind(node.address)
+
+        def submit(number):
+            if number < 5:
+                client.submit_put(str(number), 1).add_done_callback(lambda _: submit(number + 1))
+
+        submit(0)
+        if closing := client.close():
+            await closing
+
+    asyncio.run(main())
+
+    assert len(cluster.values) == 5
+
+
+def test_closing_ends_although_callbacks_never_stop_submitting(node, monkeypatch):
+    monkeypatch.setattr(writes, "FOLLOW_UP_MS", 20)
+    refusals = []
+
+    def submit(_=None):
+        try:
+            client.submit_put("k", 1).add_done_callback(submit)
+        except errors.RequestError as error:
+            refusals.append(str(error))
+
+    with Client(node.address) as client:
+        submit()
+
+    wait_until(lambda: refusals == ["the client is closed"])
+
+
+def test_a_callback_that_closes_the_client_waits_for_the_other_writes(cluster, node):
+    closed = []
+    with Client(node.address) as client:
+        node.holds = lambda request: isinstance(request, Put)
+        futures = [client.submit_put(key, 1) for key in KEYS]
+        futures[0].add_done_callback(lambda _: closed.append(client.close()))
+        node.holds = lambda _: False
+
+        wait_until(lambda: closed)
+
+    assert set(cluster.values) == set(KEYS)
+
+
+def test_a_dropped_client_completes_its_writes(cluster, node):
+    node.holds = lambda request: isinstance(request, Put)
+    future = Client(node.address).submit_put("k", 1)
+    node.holds = lambda _: False
+
+    assert future.result() == b"context of k"
+
+
+def test_a_block_that_is_interrupted_does_not_wait_and_logs_its_writes(node, caplog):
+    with pytest.raises(KeyboardInterrupt), Client(node.address, deadline_ms=FOREVER_MS) as client:
+        client.submit_put("ignored", 1)
+        raise KeyboardInterrupt
+
+    wait_until(lambda: caplog.messages == [f"{UNREAD}1 abandoned"])
+
+
+def test_closing_does_not_wait_for_a_cancelled_write(node, caplog):
+    async def main():
+        async with AsyncClient(node.address, deadline_ms=FOREVER_MS) as client:
+            client.submit_put("ignored", 1).cancel()
+
+    asyncio.run(main())
+
+    assert caplog.messages == []
+
+
+def test_an_unread_failure_is_logged_without_its_key_while_the_client_is_open(node, caplog):
+    with Client(node.address) as client:
+        client.submit_put("secret", 1)
+
+        wait_until(lambda: caplog.messages == [f"{UNREAD}1 refused"])
+
+
+PROGRAM = """
+import asyncio, atexit, multiprocessing, os, sys
+{before}
+from zdynamo import AsyncClient, Client
+
+def submit(client=None, keys=map(str, range(500))):
+    client = client or Client(sys.argv[1])
+    return [client.submit_put(key, 1) for key in keys]
+
+async def submit_async(**options):
+    return submit(AsyncClient(sys.argv[1]), **options)
+"""
+
+
+def start(node, program, before=""):
+    text = PROGRAM.format(before=before) + dedent(program)
+    command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", text, node.address]
+    return subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+
+
+def finish(process):
+    """Return the exit code and the lines of standard error."""
+    with process:
+        try:
+            lines = process.communicate(timeout=WITHIN_S)[1].splitlines()
+        finally:
+            process.kill()
+    return process.returncode, lines
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("program", "before"),
+    [
+        ("submit()", ""),
+        ("submit()", "from gevent import monkey; monkey.patch_all()"),
+        ("asyncio.run(submit_async())", ""),
+        ("multiprocessing.get_context('fork').Process(target=submit).start()", ""),
+        ("atexit.register(submit)", ""),
+        ("", "atexit.register(lambda: submit())"),
+    ],
+)
+def test_an_exit_waits_for_the_writes(cluster, node, program, before):
+    assert finish(start(node, program, before)) == (0, [])
+    assert len(cluster.values) == 500
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program",
+    [
+        "submit(keys=KEYS)",
+        "futures = submit(keys=KEYS)",
+        "asyncio.run(submit_async(keys=KEYS))",
+        "futures = asyncio.run(submit_async(keys=KEYS))",
+        "multiprocessing.get_context('fork').Process(target=submit, args=(None, KEYS)).start()",
+    ],
+)
+def test_many_unread_failures_are_logged_in_few_lines_by_the_exit(node, program):
+    _, lines = finish(start(node, program, "KEYS = ['secret'] * 300"))
+
+    assert len(lines) <= 2
+    assert sum(int(line.removeprefix(UNREAD).removesuffix(" refused")) for line in lines) == 300
+
+
+@pytest.mark.slow
+def test_a_failure_that_is_read_is_not_logged(node):
+    program = """
+        async def main():
+            async with AsyncClient(sys.argv[1]) as client:
+                await asyncio.gather(*submit(client, ["secret"]), return_exceptions=True)
+
+        asyncio.run(main())
+        with Client(sys.argv[1]) as client:
+            read_later, read_by_callback = submit(client, ["secret"] * 2)
+            read_by_callback.add_done_callback(lambda future: future.exception())
+        read_later.exception()
+    """
+
+    assert finish(start(node, program)) == (0, [])
+
+
+@pytest.mark.slow
+def test_a_forked_child_neither_waits_for_the_writes_of_its_parent_nor_logs_them(node):
+    program = f"""
+        client = Client(sys.argv[1], deadline_ms={FOREVER_MS})
+        futures = submit(client, ["ignored", "secret"])
+        while not futures[1].done():
+            client.get("k")
+        if os.fork() == 0:
+            sys.exit(client.close())
+        os._exit(os.waitstatus_to_exitcode(os.wait()[1]))
+    """
+
+    assert finish(start(node, program)) == (0, [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "program",
+    [
+        "submit(client, ['ignored'])",
+        "submit(client, ['ignored']); client.close()",
+        "submit(client, ['ignored']); signal.pause()",
+        "with client: submit(client, ['ignored']); signal.pause()",
+        "asyncio.run(main())",
+    ],
+)
+def test_one_ctrl_c_ends_a_program_with_a_pending_write_and_logs_it(node, program):
+    definitions = f"""
+        import signal
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        client = Client(sys.argv[1], deadline_ms={FOREVER_MS})
+
+        async def main():
+            async with AsyncClient(sys.argv[1], deadline_ms={FOREVER_MS}) as client:
+                submit(client, ["ignored"])
+                await asyncio.Event().wait()
+    """
+    process = start(node, dedent(definitions) + program)
+    wait_until(node.data_requests)
+
+    os.kill(process.pid, signal.SIGINT)
+
+    assert sum(line.startswith(f"{UNREAD}1 ") for line in finish(process)[1]) == 1

@@ -1,0 +1,181 @@
+"""The rules for submitted writes: closing and exiting wait for them, and a failure that no caller reads is logged.
+
+A failure counts as unread once its future is freed, or at exit. Until then, the caller may still read it.
+
+The tables have no lock, which an interrupted caller could keep. Each use of one is a single atomic operation.
+"""
+
+import atexit
+import logging
+import os
+import sys
+import threading
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from typing import Any
+from weakref import ref
+
+from zdynamo.client.api.steps import Pause, Steps
+from zdynamo.client.engine.calls import Submission, ignore_outcome
+from zdynamo.client.engine.driver import Driver
+from zdynamo.client.engine.outcomes import CLIENT_OUTCOME_NAMES
+from zdynamo.client.io.callbacks import finish_callbacks
+from zdynamo.client.io.completions import GRACE_MS, pause
+from zdynamo.client.io.recovery import REPORT_EVERY_S
+from zdynamo.protocol.request_types import SUCCESS_RESPONSES
+from zdynamo.system.monotonic import now_ms, now_s
+
+POLL_MS = 5
+# Callbacks and threads may submit writes indefinitely. Once the earlier writes have ended, those that are submitted
+# later than this are abandoned.
+FOLLOW_UP_MS = 5_000
+UNREAD = "submitted writes may not be stored, and their futures were not read: %s"
+
+
+class WriteTracking:
+    """A mixin for a future of `submit_*`. It has no effect on a read."""
+
+    write: Submission[Any] | None = None  # Until the outcome has been passed on.
+    driver: Driver
+    failure = ""  # The name of a failed outcome. Messages are never logged, because they can quote a key or value.
+    is_read = False
+
+    def track(self, call: Submission[Any], driver: Driver) -> Submission[Any]:
+        """Extend the completion of a write to record its outcome, and return the call for submission."""
+        complete = call.completion
+
+        def on_outcome(outcome: Any) -> Callable[[], None] | None:
+            if type(outcome) not in SUCCESS_RESPONSES:
+                self._record_failure(CLIENT_OUTCOME_NAMES.get(type(outcome), "unexpected"))
+            call.completion = ignore_outcome  # A closed client keeps the call, but must not keep the future.
+            wake = complete(outcome)
+            self._release()
+            return wake
+
+        if call.is_tracked:
+            self.write = call
+            self.driver = driver
+            call.completion = on_outcome
+        return call
+
+    def hold(self, call: Submission[Any], client: object) -> None:
+        """Make closing and exiting wait for a write that has been submitted, and keep its client from being freed."""
+        if call.is_tracked:
+            writes = process_writes()
+            writes.pending[self] = client
+            writes.submitted += 1
+            self.driver.submitted += 1
+            while writes.has_exited and self.is_awaited:  # No later hook would wait.
+                pause(POLL_MS / 1000)
+            if self.write is None:  # The outcome has already arrived.
+                self._release()
+
+    def _release(self) -> None:
+        """Stop waiting for the write."""
+        self.write = None
+        process_writes().pending.pop(self, None)
+
+    @property
+    def is_awaited(self) -> bool:
+        write = self.write
+        return write is not None and now_ms() < write.due_ms + GRACE_MS
+
+    def _record_failure(self, name: str) -> None:
+        if not self.failure:
+            self.failure = name
+            process_writes().failed[id(self)] = ref(self)
+
+    def __del__(self) -> None:
+        if self.failure:
+            process_writes().count_if_unread(self)
+
+
+class ProcessWrites:
+    """The submitted writes of all clients in one process."""
+
+    def __init__(self) -> None:
+        self.pending: dict[WriteTracking, object] = {}  # The client of each.
+        self.failed: dict[int, ref[WriteTracking]] = {}  # By object ID, until they are counted.
+        self.submitted = 0
+        self.has_exited = False
+        self._unlogged: list[str] = []  # The unread failures of at most `REPORT_EVERY_S`.
+        self._log_at_s = -inf
+
+    def wait(self, driver: Driver | None, run_callbacks: Callable[[], None]) -> Steps:
+        """Pause until the writes of one driver, or of all, have ended, and their callbacks have submitted no more."""
+        source = driver or self
+        seen = None
+        end_ms = inf
+        while seen != source.submitted and now_ms() < end_ms:
+            seen = source.submitted
+            for future in self._pending_of(driver):
+                while future.is_awaited:
+                    yield Pause(POLL_MS)
+            run_callbacks()
+            if seen:
+                yield Pause(POLL_MS)  # An event loop runs its callbacks meanwhile.
+            end_ms = min(end_ms, now_ms() + FOLLOW_UP_MS)
+
+    def abandon(self, driver: Driver | None) -> None:
+        """Stop waiting for the writes of one driver, or of all, and count them as failed."""
+        for future in self._pending_of(driver):
+            future._record_failure("abandoned")
+            future._release()
+
+    def count_if_unread(self, future: WriteTracking) -> None:
+        """Count a failure once, unless it has been read. Log the counts unless that was done recently."""
+        if self.failed.pop(id(future), None) and not future.is_read:
+            self._unlogged.append(future.failure)
+            if now_s() >= self._log_at_s:
+                self._log_at_s = now_s() + REPORT_EVERY_S
+                future.driver.run_user_code(ProcessWrites.log_unread, self)
+
+    def log_unread(self) -> None:
+        """Log the failures that have been counted since the last call, if there are any."""
+        failures = self._unlogged.copy()
+        del self._unlogged[: len(failures)]
+        if failures:
+            counts = ", ".join(f"{count} {name}" for name, count in Counter(failures).most_common())
+            logging.getLogger("zdynamo").error(UNREAD, counts)
+
+    def _pending_of(self, driver: Driver | None) -> list[WriteTracking]:
+        return [future for future in self.pending.copy() if driver in (None, future.driver)]
+
+
+_by_process: dict[int, ProcessWrites] = {}
+
+
+def process_writes() -> ProcessWrites:
+    """Return this process's writes. A forked child neither waits for those of its parent nor logs them."""
+    return _by_process.get(os.getpid()) or _by_process.setdefault(os.getpid(), ProcessWrites())
+
+
+@atexit.register
+def finish_writes() -> None:
+    """Wait for all writes, unless Ctrl-C is ending the program. Then log every unread failure."""
+    writes = process_writes()
+    is_interrupted = isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) and not hasattr(sys, "ps1")
+    try:
+        if not is_interrupted:
+            for _ in writes.wait(None, finish_callbacks):
+                pause(POLL_MS / 1000)
+    finally:
+        writes.has_exited = True
+        writes.abandon(None)
+        for reference in writes.failed.copy().values():
+            if future := reference():
+                writes.count_if_unread(future)
+        writes.log_unread()
+
+
+def _finish_writes_of_child() -> None:
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing and multiprocessing.parent_process():
+        finish_writes()
+
+
+# A `multiprocessing` child may skip `atexit`. See the same hook in `callbacks.py`.
+with suppress(RuntimeError, AttributeError):
+    threading._register_atexit(_finish_writes_of_child)  # type: ignore[attr-defined]
