@@ -81,7 +81,7 @@ class UnknownFields:
         return self._is_ignored[shape]
 
     def _reads_same(self, plain: Any, other: Any) -> bool:
-        """Return True if the class reads both alike, apart from defaults that differ on each read."""
+        """Return True if the class reads the same from both, apart from defaults that differ on each read."""
         try:
             first, second, third = (self._load(deepcopy(each)) for each in (plain, plain, other))
         except Exception:  # A validator can raise anything for a probe.
