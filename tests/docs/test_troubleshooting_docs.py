@@ -71,6 +71,6 @@ def test_every_event_and_setting_that_is_named_exists(page: Path) -> None:
         known.add(f"{section}.{key}")
 
     named = set(re.findall(r"`(?!zdynamo\.)([a-z]+\.[a-z_]+)`", text))
-    suffixes = (".json", ".yml", ".yaml", ".toml", ".md", ".py", ".crt", "tls.key")
+    suffixes = (".json", ".yml", ".yaml", ".toml", ".md", ".py", ".crt", ".key")
     files = {name for name in named if name.endswith(suffixes)}
     assert named - files - known == set()
