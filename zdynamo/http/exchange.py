@@ -2,6 +2,8 @@
 
 import asyncio
 import functools
+import socket
+import struct
 import time
 from collections.abc import Iterable
 from email.utils import formatdate
@@ -103,6 +105,9 @@ class Exchange:
             await self._writable.wait()
             if self._transport.is_closing():
                 return
+            if self.scope["http_version"] != "1.1":  # Until the last part, a close or a crash resets the connection.
+                linger = struct.pack("ii", not is_last, 0)
+                self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
             piece = body[start : start + PIECE_BYTES]
             if self._is_chunked and piece:
                 piece = b"%x\r\n%b\r\n" % (len(piece), piece)
