@@ -6,6 +6,8 @@ import re
 import pytest
 
 from zdynamo.cli.error_lines import describe_error, without_secrets
+from zdynamo.client.engine.outcomes import NoNodeReached, fail
+from zdynamo.errors import Unreachable
 from zdynamo.system.addresses import parse_addresses
 
 
@@ -59,3 +61,11 @@ def test_an_error_of_the_system_is_one_line_with_exit_code_1(error, pattern):
 
     assert code == 1
     assert re.fullmatch(pattern, line)
+
+
+@pytest.mark.parametrize(("problem", "has_hint"), [("", True), ("the host was not resolved", False)])
+def test_another_address_is_suggested_only_if_no_cause_is_known(problem, has_hint):
+    with pytest.raises(Unreachable) as raised:
+        fail(NoNodeReached(("tcp://127.0.0.1:7400",), problem))
+
+    assert ("--node" in describe_error(raised.value, ["get"])[0]) == has_hint

@@ -1,6 +1,6 @@
 """The causes of the refusals that nodes, clients and gateways act on.
 
-A refusal carries only a reason for people, and its beginning identifies the cause. Only this module knows those
+A refusal carries only a human-readable reason, whose beginning identifies the cause. Only this module knows those
 texts: a sender builds the reason with `RefusalCause.reason`, and a receiver branches on `Refused.cause`.
 """
 
