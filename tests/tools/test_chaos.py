@@ -43,7 +43,7 @@ from fault_tests.faults.cluster import ChaosCluster, as_toml
 from fault_tests.workloads.clients import clients_of
 from fault_tests.workloads.workers import PacedWorker, running, working
 from harness.cluster import wait_until
-from harness.releases import COMMITS
+from harness.releases import PREVIOUS
 from msgspec.structs import replace
 from support.hosts import needs_hosts
 
@@ -70,7 +70,7 @@ def violations(*lines: Line) -> dict[str, int]:
     return {promise: count for promise, count in judge(lines).promises.items() if count}
 
 
-def test_a_retried_put_may_return_only_after_a_fallback_a_lost_disk_or_before_an_upgrade() -> None:
+def test_a_retried_put_may_return_only_after_a_fallback_or_a_lost_disk() -> None:
     three_nodes = Header("kills", 1, 3, owners_only=True)
     lines = (
         put("one", 10, bucket=SLOPPY, doubled=True),
@@ -81,9 +81,7 @@ def test_a_retried_put_may_return_only_after_a_fallback_a_lost_disk_or_before_an
     assert violations(three_nodes, *lines) == {"no-resurrection": 1}
     assert violations(Header("links", 1, 5), *lines) == {}
     assert violations(three_nodes, FaultRecord(kind="lost-disk", what="a", at_ms=0, ended_ms=5), *lines) == {}
-    assert violations(three_nodes, UpgradeSpan("0.4", 0, 15), *lines) == {}
-    for release in list(COMMITS)[4:]:
-        assert violations(three_nodes, UpgradeSpan(release, 0, 15), *lines) == {"no-resurrection": 1}
+    assert violations(three_nodes, UpgradeSpan(PREVIOUS, 0, 15), *lines) == {"no-resurrection": 1}
 
 
 SPLIT = FaultRecord(kind="split", what="split", at_ms=0, ended_ms=30_000)
@@ -397,7 +395,7 @@ def test_zero_sized_run_is_rejected(flag: str) -> None:
 @pytest.mark.parametrize(
     ("text", "complaint"),
     [
-        ("nodse = 3", "nodse is unknown; use one of: about, after_upgrade, at_once, backs_up"),
+        ("nodse = 3", "nodse is unknown; use one of: about, at_once, backs_up"),
         ("[load]\nrtae = 3", "load.rtae is unknown; use one of: archive, clients"),
         ("[load.mix]\nnwe = 3", "load.mix.nwe is unknown; use one of: blind, delete"),
         ("[faults.kil]", "faults.kil is unknown; use one of: blink, bridge"),

@@ -249,10 +249,12 @@ def test_release_plan_requires_default_quorums_during_a_partition_of_five_nodes(
 @pytest.mark.parametrize(
     ("plan", "message"),
     [
-        (Plan(steps=0, upgrade_from="0.2", memory=True), "upgrade_from requires RocksDB"),
-        (Plan(upgrade_from="0.3", network="relay", faults={"cut": {}}), 'require network = "namespaces"'),
+        (Plan(steps=0, upgrade_from="previous", memory=True), "upgrade_from requires RocksDB"),
+        (Plan(upgrade_from="previous", network="relay", faults={"cut": {}}), 'require network = "namespaces"'),
         (Plan(faults={"power-cut": {}, "full-disk": {}}), "exclude faults.full-disk"),
-        (Plan(steps=0, converts=True), "set upgrade_from"),
+        (Plan(steps=0, old_clients=True), "set upgrade_from"),
+        (Plan(steps=0, upgrade_from="0.4"), "has no rolling upgrade"),
+        (Plan(steps=0, converts=True, upgrade_from="previous"), "remove upgrade_from"),
         (Plan(faults={"retry-storm": {}}), "requires the workload that retries"),
         (Plan(faults={"damaged-block": {}}, memory=True), "damaged-block requires RocksDB"),
         (Plan(steps=0, at_once=2, groups=plans.GroupPlan(sloppy=True)), "groups.sloppy requires"),

@@ -9,7 +9,7 @@ import zmq
 
 from zdynamo.client import Client
 from zdynamo.errors import Malformed
-from zdynamo.protocol.client import Delete, Get, Put
+from zdynamo.protocol.client import Delete, Get, Put, Vote
 from zdynamo.protocol.codec import decode_answers, decode_requests
 
 if TYPE_CHECKING:  # An earlier release imports this module too; see `old_client.py`.
@@ -111,4 +111,4 @@ class _TrackedSocket(zmq.Socket[bytes]):
 
 
 def _is_vote_with_result(response: Any) -> bool:
-    return type(response).__name__ == "Vote" and response.result is not None  # Release 0.2 has no such class.
+    return type(response) is Vote and response.result is not None

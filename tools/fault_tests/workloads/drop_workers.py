@@ -17,7 +17,7 @@ class DropWorker(PacedWorker):
     """Replaces one generation with the next in each step. It repeats every request until the request succeeds."""
 
     def __init__(self, db: Client, recorder: Recorder, plan: DropPlan, seed: int) -> None:
-        """Fill the first generation, which an earlier release can store. Raises: RequestError."""
+        """Fill the first generation. Raises: RequestError."""
         super().__init__("drops", random.Random(f"{seed}/drops"), plan.every_s, PATIENCE_SECONDS * 1000)
         self._db = db
         self._recorder = recorder

@@ -258,11 +258,8 @@ def working(load: LoadPlan, clients: list[LoadClient], recorder: Recorder, seed:
 
 
 def old_workers(load: LoadPlan, connect: Callable[[], OldClient], recorder: Recorder, seed: int) -> list[Worker]:
-    """Return one further worker for each bucket, with the client of an earlier release.
-
-    They use only half of the shared keys, because their writes weaken the guarantees on retries for the whole key.
-    """
-    load = msgspec.structs.replace(load, keys=(load.keys + 1) // 2, sets=(load.sets + 1) // 2, preload=0, archive=0)
+    """Return one further worker for each bucket, with the client of an earlier release."""
+    load = msgspec.structs.replace(load, preload=0, archive=0)
     buckets = enumerate((STRICT, LWW, SLOPPY), start=load.workers)
     return [Worker(number, connect(), recorder, load, seed, bucket) for number, bucket in buckets]
 
