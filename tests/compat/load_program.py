@@ -1,7 +1,6 @@
-"""Write and read keys until standard input closes, then print the results as JSON. Runs under any release from 0.2 on.
+"""Write and read keys until standard input closes, then print the results as JSON. The previous release runs it too.
 
-Arguments: a key prefix, the port of a Redis gateway, then node addresses. If the port is 0, the program uses only the
-bucket types of 0.2.
+Arguments: a key prefix, the port of a Redis gateway, then node addresses.
 """
 
 import itertools
@@ -94,8 +93,8 @@ class Load:
 def main(prefix, redis_port, *addresses):
     with ExitStack() as stack:
         load = Load(prefix, stack.enter_context(Client(*addresses)))
-        if redis := int(redis_port) and stack.enter_context(RedisConnection(int(redis_port))):
-            redis.call("AUTH", os.environ["ZDYNAMO_TOKEN"])
+        redis = stack.enter_context(RedisConnection(int(redis_port)))
+        redis.call("AUTH", os.environ["ZDYNAMO_TOKEN"])
         for number in itertools.count():
             if select.select([sys.stdin], [], [], PACE_S)[0]:
                 break
@@ -103,9 +102,8 @@ def main(prefix, redis_port, *addresses):
             step = number, f"{prefix}/{first}", list(range(first, number + 1))  # The numbers that the key has received.
             try:
                 load.use_ordinary_buckets(*step)
-                if redis:
-                    load.use_created_buckets(*step)
-                    load.use_redis(redis, *step)
+                load.use_created_buckets(*step)
+                load.use_redis(redis, *step)
             except (ZdynamoError, RedisError) as error:
                 load.failures.append(f"round {number}: {error!r}")
     fields = ("expected", "totals", "unconfirmed", "failures", "requests")

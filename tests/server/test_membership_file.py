@@ -19,9 +19,9 @@ def saved():
         return sim.simulation.disks[sim.names[0]].kept
 
 
-@pytest.mark.parametrize("level", [1, 4])
+@pytest.mark.parametrize("level", [4, 6])
 def test_a_flipped_bit_in_any_byte_is_refused_or_harmless(saved, tmp_path, level):
-    saved = msgspec.structs.replace(saved, level=FeatureLevel(level, level))
+    saved = msgspec.structs.replace(saved, level=FeatureLevel(level, 6))
     content = encode_membership(saved)
     assert decode_membership(content, tmp_path)[1] == saved
 

@@ -52,6 +52,11 @@ def contents(store):
     return dict(store.scan(b"", b"\xff" * 3))
 
 
+def state_of(directory):
+    with open_store(directory) as store:
+        return contents(store), (directory / "membership.json").read_bytes()
+
+
 def files_in(directory):
     """Return the content and modification time of every file except the lock."""
     files = [path for path in directory.rglob("*") if path.is_file() and path.name != "lock"]
@@ -72,7 +77,7 @@ def running(names=NAMES):
             server.start()
             stack.callback(server.stop)
 
-        with ThreadPoolExecutor(len(names)) as pool:  # Before migrating, each node waits for responses from 0.1.
+        with ThreadPoolExecutor(len(names)) as pool:  # Before migrating, each node waits for the other members.
             list(pool.map(start, names))
         client = stack.enter_context(Client(address("a"), token=expectations()["token"], deadline_ms=20_000))
         wait_until(lambda: all(count_alive(client, seen_by=name) == len(names) for name in names))

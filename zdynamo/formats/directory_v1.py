@@ -5,8 +5,11 @@ migrated in place, because a node treats a new `store` directory as a stale copy
 are spelled out here, so that later changes to the core do not alter the migration.
 """
 
+import shutil
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import xxhash
@@ -18,6 +21,7 @@ from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.formats.ring_v1 import assign_owners
 from zdynamo.protocol.cluster import Constants, Layout, LayoutMember, MemberRecord, NodeId
 
+ROLLBACK = "rollback-0.1"  # In the data directory: a copy of the data that releases 0.2 to 0.12 took before migrating.
 LAYOUT_KEY = OWN_KEYS + b"layout"
 LAYOUT_NUMBER = 2  # Number 1 can mean that the cluster is forming, and owners would be reassigned without a transfer.
 BATCH_RECORDS = 200  # A batch of renamed keys is committed when it reaches either limit.
@@ -94,6 +98,13 @@ def migrate_store(store: Store, saved: SavedMembership) -> Iterator[str]:
     while after := _rename_quarantined_batch(store, after):
         store.commit()
         yield "quarantined records renamed"
+
+
+def delete_rollback_copy(directory: Path) -> None:
+    """Delete the copy for a return to release 0.1, which would keep deleted values. The next start retries."""
+    with suppress(OSError):
+        (directory / ROLLBACK / "membership.json").unlink(missing_ok=True)  # First, because it marks a complete copy.
+        shutil.rmtree(directory / ROLLBACK)
 
 
 def _convert_partitions(store: Store) -> None:

@@ -16,7 +16,7 @@ from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import ConfigError
 from zdynamo.formats.directory_v1 import MembershipV1
 from zdynamo.formats.header import DIRECTORY_FORMATS, FormatHeader
-from zdynamo.protocol.levels import OLDEST_LEVEL
+from zdynamo.protocol.levels import OLDEST_LEVEL, FeatureLevel
 
 
 class _Envelope(Struct):
@@ -42,7 +42,9 @@ def read_format(content: bytes, directory: Path) -> int:
 
 
 def encode_membership(saved: SavedMembership) -> bytes:
+    """Encode the membership with at least `OLDEST_LEVEL` prepared, because no earlier format is written."""
     state = msgspec.structs.asdict(saved)
+    state["level"] = FeatureLevel(saved.level.active, max(saved.level.prepared, OLDEST_LEVEL))
     state["checksum"] = _checksum(state)
     document = {**msgspec.structs.asdict(header_of(saved)), "state": state}
     return msgspec.json.format(msgspec.json.encode(document), indent=1)
@@ -66,10 +68,7 @@ def decode_membership(content: bytes, directory: Path) -> tuple[int, SavedMember
         number, saved = 2, msgspec.json.decode(content, type=SavedMembership)
     if saved.cluster and saved.constants is None:
         raise ValueError("the partition count and replication factor are missing")
-    if saved.level.prepared not in DIRECTORY_FORMATS or number not in (
-        DIRECTORY_FORMATS[saved.level.prepared],
-        header_of(saved).format,
-    ):
+    if DIRECTORY_FORMATS.get(saved.level.prepared) != number:
         raise ValueError("its feature level does not match its format")
     if "checksum" in document and document.pop("checksum") != _checksum(document):
         raise ValueError("its checksum is wrong")

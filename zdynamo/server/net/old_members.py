@@ -1,39 +1,42 @@
-"""Check that no member runs at a lower feature level, before a node migrates its data directory."""
+"""Refuse to start while a node of the same cluster runs at a feature level that this release does not support.
 
+The starting node would raise the level of the members that can follow, and cut off the others.
+"""
+
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
+
+import zmq
 
 from zdynamo.admin.rpc import send_request
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.errors import ConfigError, Malformed, Unreachable
-from zdynamo.protocol.client import DescribeCluster, Topology
-from zdynamo.protocol.cluster import MemberRecord
-from zdynamo.protocol.levels import FeatureLevel, old_cluster
+from zdynamo.protocol.client import ClientAnswer, DescribeCluster, Topology
+from zdynamo.protocol.levels import old_cluster
 from zdynamo.security.tokens import Credential
+from zdynamo.server.net.peer_health import THREADS_MAX
 
-TIMEOUT_MS = 2_000  # A member that has not responded by then is assumed to be stopped.
-THREADS_MAX = 32
+TIMEOUT_MS = 2_000  # A node that has not responded by then is assumed to be stopped.
 
 
-def require_old_members_stopped(saved: SavedMembership, credentials: tuple[Credential, ...]) -> None:
-    """Raise ConfigError if another member runs at a level that this release does not support.
+def require_old_members_stopped(
+    saved: SavedMembership, seeds: Collection[str], credentials: tuple[Credential, ...]
+) -> None:
+    """Query the other members and the seeds, which may have joined or moved since. Raises: ConfigError."""
 
-    Otherwise this node would raise the level of those members that can follow, and cut off the others.
-    """
-    others = [record for record in saved.records if record.id != saved.node and record.status != "removed"]
+    def check(address: str) -> None:
+        request = partial(DescribeCluster, cluster=saved.cluster)
+        with suppress(Unreachable, Malformed, zmq.ZMQError):
+            refuse_old_node(address, send_request(address, request, TIMEOUT_MS, credentials))
+
+    others = {each.addresses.client for each in saved.records if each.id != saved.node and each.status != "removed"}
     with ThreadPoolExecutor(THREADS_MAX) as threads:
-        problems = threads.map(partial(_problem_of, saved.cluster, credentials), others)
-    for member, problem in zip(others, problems, strict=True):
-        if problem:
-            raise ConfigError(f"member {member.name!r} is running at {member.addresses.client}, but {problem}")
+        list(threads.map(check, sorted({*others, *seeds})))
 
 
-def _problem_of(cluster: str, credentials: tuple[Credential, ...], member: MemberRecord) -> str:
-    address = member.addresses.client
-    try:
-        response = send_request(address, partial(DescribeCluster, cluster=cluster), TIMEOUT_MS, credentials)
-    except Unreachable:
-        return ""
-    except Malformed:  # The topology of release 0.1 has another shape.
-        return old_cluster(FeatureLevel())
-    return old_cluster(response.level) if isinstance(response, Topology) else ""
+def refuse_old_node(address: str, response: ClientAnswer) -> None:
+    """Raise ConfigError if the response is the topology of a node below `OLDEST_LEVEL`."""
+    if isinstance(response, Topology) and (problem := old_cluster(response.level)):
+        raise ConfigError(f"a member is running at {address}, but {problem}")
