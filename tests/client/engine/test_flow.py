@@ -5,7 +5,7 @@ from client.engine.test_core import PUT, STATUS, A, B, C, call
 from support.capacity import Cluster
 
 from zdynamo.client.engine.events import Cancelled, Disconnected
-from zdynamo.client.engine.flow.control import RESERVED_PLACES
+from zdynamo.client.engine.flow.control import LONG_QUEUE_BYTES_MAX, RESERVED_PLACES
 from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.client.engine.outcomes import NO_PROGRESS, NOT_STARTED, NoNodeReached
 from zdynamo.keyspace import partition_of
@@ -77,6 +77,16 @@ def test_a_burst_that_follows_progress_outlasts_its_deadline_and_blocks_no_other
 
     assert cluster.successes(submit(cluster, KEYS[-5:], deadline_ms=250)) == 5
     assert cluster.successes(burst) == 1_500
+
+
+def test_writes_that_follow_progress_have_few_large_values_in_flight():
+    cluster = Cluster(1)
+    key = key_in(0)
+
+    puts = [cluster.put(key=key, value=bytes(2**20), follows_progress=True) for _ in range(40)]
+    cluster.run(900)
+
+    assert 0 < sum(put.attempts > 0 for put in puts) <= LONG_QUEUE_BYTES_MAX // 2**20
 
 
 def test_batches_that_follow_progress_take_turns():
