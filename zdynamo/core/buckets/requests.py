@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.buckets.validation import settings_error
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.merge.marking import BUILT_IN_PREFIX, built_in_error
+from zdynamo.merge.marking import BUILT_IN_PREFIXES, built_in_error
 from zdynamo.protocol.client import ChangeBucket
 from zdynamo.protocol.cluster import DATA_TYPES, SETTINGS, Bucket, ClusterBucket
 
@@ -40,7 +40,7 @@ def requested_entry(request: ChangeBucket, buckets: Buckets, n: int) -> ClusterB
 
 def _function_error(conflict: str, buckets: Buckets) -> str:
     """Refuse a merge function that no operator has configured, because clients run its module's code on import."""
-    if conflict.startswith(BUILT_IN_PREFIX):  # Not in `settings_error`, because older layouts must stay valid.
+    if conflict.startswith(BUILT_IN_PREFIXES):  # Not in `settings_error`, because older layouts must stay valid.
         return built_in_error(conflict)
     if not conflict.startswith("merge:") or buckets.uses_conflict(conflict):
         return ""
