@@ -73,8 +73,7 @@ def test_a_slow_clock_loses_in_an_lww_bucket(
     zdynamo_simulation: SimulatedCluster,
 ) -> None:
     here, there = zdynamo_simulation.client(beside="a"), zdynamo_simulation.client(beside="c")
-    for name in "ab":  # Either may coordinate the later put.
-        zdynamo_simulation.skew_clock(name, -300)
+    zdynamo_simulation.skew_clock("a", -300)
     zdynamo_simulation.split("ab", "c")
 
     there.put("k", "first", bucket="latest")
