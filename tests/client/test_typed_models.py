@@ -443,6 +443,51 @@ class Visitor:
     name: str
 
 
+class Trimmed(BaseModel):
+    name: str = ""
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def strip_values(cls, data):
+        return {"name" if name == "former" else name: value.strip() for name, value in data.items()}
+
+
+class Flattened(BaseModel):
+    home: Street | None = Field(None, validation_alias=pydantic.AliasPath("address", "street"))
+    first: str = Field("", validation_alias=pydantic.AliasPath("names", 0))
+
+
+@pytest.mark.parametrize(
+    ("before", "value", "after"),
+    [
+        ({"name": "a", "new": "kept"}, Trimmed(name="b"), {"name": "b", "new": "kept"}),
+        ({"former": "", "new": "kept"}, Trimmed(name="b"), {"name": "b", "new": "kept"}),
+        ({"names": ["a"]}, Flattened(names=["b"]), {"home": None, "first": "b"}),
+        (
+            {"address": {"street": {"name": "Quay", "number": 1}, "zip": 2}},
+            Flattened(address={"street": {"name": "Lane"}}),
+            {"home": {"name": "Lane", "number": 1}, "first": "", "address": {"zip": 2}},
+        ),
+    ],
+)
+def test_a_validator_or_alias_path_does_not_hide_unknown_fields(db, before, value, after):
+    db.put("updated", before)
+
+    for _ in range(2):
+        db.bucket("default", type=type(value)).update("updated", lambda _: value)
+
+    assert db.get("updated").value == after
+
+
+def test_an_update_does_not_drop_the_list_items_that_an_alias_path_skips(db):
+    db.put("updated", {"names": ["a", "b"]})
+
+    with pytest.raises(TypeError, match="unknown fields would change the new value"):
+        db.bucket("default", type=Flattened).update("updated", lambda _: Flattened(names=["c"]))
+
+    assert db.get("updated").value == {"names": ["a", "b"]}
+
+
 def rename_customer(customer):
     return customer.model_copy(update={"full_name": "b"})
 

@@ -2,6 +2,7 @@
 
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
+from itertools import count
 from typing import NotRequired, TypedDict
 from uuid import UUID, uuid4
 
@@ -164,6 +165,17 @@ def test_an_item_that_cannot_be_identified_is_refused(db, updated, lines, functi
         updated(list[Line], lines, function)
 
     assert db.get("k").value == lines
+
+
+@pytest.mark.parametrize("tick", range(8))
+def test_a_default_from_a_clock_does_not_hide_unknown_fields(updated, tick):
+    reads = count()
+
+    @dataclass
+    class Stamped:
+        at: int = field(default_factory=lambda: int(next(reads) >= tick))
+
+    assert updated(Stamped, {"new": 1}, lambda _: Stamped(5)) == {"at": 5, "new": 1}
 
 
 def test_a_delete_removes_unknown_fields(updated):

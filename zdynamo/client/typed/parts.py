@@ -6,7 +6,7 @@ from itertools import chain
 from typing import Any
 
 from zdynamo.client.typed.fields import SEQUENCES, fields_of
-from zdynamo.client.typed.models import UNFIT, is_excluded, to_plain
+from zdynamo.client.typed.models import UNFIT, is_excluded, is_pydantic, to_plain
 
 CONTAINERS = (dict, list, tuple)
 ITEMS = (*SEQUENCES, Set)
@@ -24,6 +24,12 @@ def find_parts(value: Any, plain: Any) -> Iterator[tuple[Any, Any, Any]]:
             if str(spelling) in places:
                 yield name, value[name] if is_mapping else getattr(value, name, None), places[str(spelling)]
                 break
+
+
+def alias_paths(value: Any) -> Iterator[tuple[str, list[Any]]]:
+    """Yield the name of a pydantic model's field, and its keys and indexes, for each `AliasPath` of the model."""
+    for name in type(value).model_fields if is_pydantic(type(value)) else ():
+        yield from ((name, each.path) for each in _spellings(value, name) if hasattr(each, "path"))
 
 
 def places_in(plain: Any) -> Iterable[Any]:

@@ -5,16 +5,20 @@ also recognizes aliases, and the former names that a validator accepts.
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from copy import deepcopy
+from functools import reduce
+from operator import getitem
 from typing import Any
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
 from zdynamo.client.typed.fields import find_differences
-from zdynamo.client.typed.parts import CONTAINERS, ITEMS, find_parts, places_in, try_to_plain
+from zdynamo.client.typed.parts import CONTAINERS, ITEMS, alias_paths, find_parts, places_in, try_to_plain
 
 PROBE = [{"": ["probe"]}]  # Replaces a field. A class that reads the field rejects this, or returns another value.
+SCALAR_PROBES = ("probe", 7)  # For a class that rejects `PROBE` in any field, because a validator inspects them all.
 REMEDY = "update the key with a class that has every stored field, or overwrite it with put"
 
 
@@ -53,8 +57,16 @@ class UnknownFields:
             return None
         value = _unwrap(value)
         found = list(find_parts(value, stored))
-        parts = {name: origin for name, part, place in found if (origin := self._collect(part, stored[place]))}
-        unknown = {} if isinstance(value, ITEMS) else self._find_unknown(value, stored, {place for *_, place in found})
+        declared = {place for *_, place in found}
+        sources = {name: (part, stored[place]) for name, part, place in found}
+        paths = [(name, path) for name, path in alias_paths(value) if path[0] in stored and path[0] not in declared]
+        for name, path in reversed(paths):  # The first path of a field takes precedence.
+            with suppress(LookupError, TypeError):
+                sources[name] = getattr(value, name), reduce(getitem, path, stored)
+        parts = {name: origin for name, source in sources.items() if (origin := self._collect(*source))}
+        roots = {path[0] for _, path in paths}
+        unknown = {} if isinstance(value, ITEMS) else self._find_unknown(value, stored, declared | roots)
+        unknown |= _without({root: stored[root] for root in roots}, [path for _, path in paths]) or {}
         origin = Origin(value, unknown, parts, bool(unknown) or any(part.has_unknown for part in parts.values()))
         if origin.has_unknown and isinstance(value, ITEMS):
             for part in parts.values():
@@ -69,25 +81,44 @@ class UnknownFields:
         written = places_in(try_to_plain(value) or ())
         known = frozenset((*declared, *written, *getattr(value, "__pydantic_computed_fields__", ())))
         others = [place for place in places_in(stored) if place not in known]
-        return {place: stored[place] for place in others if self._ignores((type(value), known, place), stored, place)}
+        return {place: stored[place] for place in others if self._ignores(value, known, stored, place)}
 
-    def _ignores(self, shape: tuple[Any, ...], stored: Any, place: Any) -> bool:
+    def _ignores(self, value: Any, known: frozenset[Any], stored: Any, place: Any) -> bool:
+        shape = (type(value), known, place)
         if shape not in self._is_ignored:
-            before = deepcopy(self._stored)
-            field = stored[place]
-            stored[place] = PROBE
-            self._is_ignored[shape] = self._reads_same(before, self._stored)
-            stored[place] = field
+            probed = stored.copy() if isinstance(stored, dict) else list(stored)
+            probed[place] = PROBE
+            is_object = isinstance(stored, dict) and not isinstance(value, Mapping)
+            self._is_ignored[shape] = self._reads_same_with(stored, probed) or (
+                is_object and self._only_inspects(stored, place)
+            )
         return self._is_ignored[shape]
+
+    def _only_inspects(self, stored: dict[Any, Any], name: Any) -> bool:
+        """Return True if a field has no effect, and the class treats each probe as it does under an invented name."""
+        invented = f"{name}_{name}"  # It has the same prefix and suffix, by which a validator may select fields.
+        return (
+            self._reads_same_with(stored, {place: field for place, field in stored.items() if place != name})
+            and self._reads_same_with(stored, stored | {invented: stored[name]})
+            and all(
+                self._reads_same_with(stored, stored | {name: probe})
+                == self._reads_same_with(stored, stored | {invented: probe})
+                for probe in (PROBE, *SCALAR_PROBES)
+            )
+        )
+
+    def _reads_same_with(self, part: Any, substitute: Any) -> bool:
+        """Return True if replacing a part of the stored value does not change what the class reads."""
+        return self._reads_same(self._stored, deepcopy(self._stored, memo={id(part): substitute}))
 
     def _reads_same(self, plain: Any, other: Any) -> bool:
         """Return True if the class reads the same from both, apart from defaults that differ on each read."""
-        try:
-            first, second, third = (self._load(deepcopy(each)) for each in (plain, plain, other))
+        try:  # In this order, a clock that ticks between any two reads also separates the first from the last.
+            first, changed, last = (self._load(deepcopy(each)) for each in (plain, other, plain))
         except Exception:  # A validator can raise anything for a probe.
             return False
-        unstable = {each.path for each in find_differences(first, second)}
-        return all(each.path in unstable for each in find_differences(first, third))
+        unstable = {each.path for each in find_differences(first, last)}
+        return all(each.path in unstable for each in find_differences(first, changed))
 
     def _add(self, value: Any, plain: Any, in_place: Origin | None) -> None:
         """Add the fields of the same object if it was read, and otherwise those of the object that it replaces."""
@@ -132,6 +163,17 @@ class UnknownFields:
                     f"replaced: change it in place, remove and add items in separate updates, {REMEDY}"
                 )
         return matches
+
+
+def _without(stored: Any, paths: list[list[Any]]) -> Any:
+    """Return stored data without the parts at these paths, or UNSET if nothing remains. A list cannot lose an item."""
+    if [] in paths:
+        return UNSET
+    if not paths or not isinstance(stored, CONTAINERS):
+        return stored
+    parts = {at: _without(stored[at], [path[1:] for path in paths if path[0] == at]) for at in places_in(stored)}
+    rest = {at: part for at, part in parts.items() if part is not UNSET}
+    return UNSET if not rest else rest if isinstance(stored, dict) else stored
 
 
 def _has_more(stored: Any, written: Any) -> bool:
