@@ -173,8 +173,10 @@ def test_a_fixed_path_may_end_with_a_slash(http):
 
 
 EXPIRIES = "ttl TTL Ttl_ms ttlMs ttl-seconds tll expires expireAt Expiry expries timeToLive max_age EX px lease"
+EXPIRIES += " seconds deleteAfter"
 BUCKETS = "Bucket bucket_name bukcet namespace table"
 CONDITIONS = "ifVersion If-None-Match if_not_exists Context Zdynamo-Context ETag version NX cas prevValue expected"
+CONDITIONS += " absent exists"
 
 
 @pytest.mark.parametrize(
@@ -188,6 +190,11 @@ def test_a_field_that_resembles_a_restriction_is_refused(http: Http, names: str,
         assert (in_body.status, in_query.status) == (400, 400), name
         assert name in in_body.error["message"] and remedy in in_body.error["message"]
     assert http.get("/kvstore/restricted").status == 404
+
+
+def test_an_empty_bucket_does_not_select_the_default_one(http: Http) -> None:
+    assert http.ask("POST", "/kvstore", {"key": "unnamed", "value": 1, "bucket": ""}).status == 400
+    assert http.get("/kvstore/unnamed").status == 404
 
 
 def test_harmless_and_null_fields_are_ignored(http: Http) -> None:

@@ -38,9 +38,11 @@ OTHER_BUCKET = f"/kvstore writes only to the bucket {DEFAULT_BUCKET}: use /v1/bu
 # letters in lower case, and include the terms of Redis, etcd and Riak. Each has a remedy.
 RESTRICTIONS = {
     r"ttl(?!e|ing)|^t+l+(ms)?$|expir|tolive|life(time|span)|maxage|valid(for|to|until|ms)|retention|timeout|deadline"
-    r"|^(duration|lease|until)|^(exp?|px)(at|ms|time)?$": "send a time to live as ttl_ms, in milliseconds",
+    r"|^(duration|lease|until|(delete|evict)(at|after))|^(exp?|px)(at|ms|time)?$|^(milli)?seconds$": (
+        "send a time to live as ttl_ms, in milliseconds"
+    ),
     r"bucket|(name|key)space|^(table|collection|db|database)(name)?$": OTHER_BUCKET,
-    r"condition|context|^(only)?if|^(expect|unless|compare|etag)|^(nx|xx|cas|match|overwrite|vclock)$"
+    r"condition|context|^(only)?if|^(expect|unless|compare|etag)|^(nx|xx|cas|match|overwrite|vclock|absent|exists?)$"
     r"|^(mod)?(version|rev|revision)$|(not|must)exist|(create|insert)only|^prev(ious)?(value|index|exist|version)": (
         "send the header Zdynamo-Context, If-Match or If-None-Match instead"
     ),
@@ -114,7 +116,7 @@ async def store(request: Request) -> Response:
     value = given.value if given.Value is UNSET else given.Value
     if not isinstance(key, str) or value is UNSET:
         raise malformed('the body needs a text key and a value: send {"Key": "cart", "Value": ["milk"]}')
-    if given.bucket and given.bucket != DEFAULT_BUCKET:
+    if given.bucket not in (None, DEFAULT_BUCKET):
         raise malformed(OTHER_BUCKET)
     await put_value(request, DEFAULT_BUCKET, key, await request.convert(stored_json, value), given.ttl_ms)
     return JsonResponse(StoredKey(key, request.state.served_by, warning_for(value)))
