@@ -216,7 +216,7 @@ async def _create(
     try:
         if line.is_sole and name in buckets:  # It may have another type, to which the keys are converted.
             line.bucket = buckets[name]
-        elif is_redirected and await _keeps_defaults(client, given):
+        elif line.is_sole and await _keeps_defaults(client, given, is_redirected=is_redirected):
             line.bucket = BucketInfo(name, source="defaults")
         else:
             line.bucket = await client.create_bucket(name, exist_ok=True, deadline_ms=CREATION_MS, **settings)
@@ -229,13 +229,15 @@ async def _create(
         line.has_other_settings = bool(differing) and not is_converted  # The keys report a bucket of the wrong type.
 
 
-async def _keeps_defaults(client: LoopClient, given: BucketLine) -> bool:
-    """Return True if a bucket from `--bucket`, which has no settings, must not get those of the dump.
+async def _keeps_defaults(client: LoopClient, given: BucketLine, *, is_redirected: bool) -> bool:
+    """Return True if a bucket that has no settings must not get those from the dump of one bucket.
 
-    It may be in use. It never gets a data type, which the user may have removed from the keys in order to convert them.
+    An expiry or `lww` could lose the data of a bucket that is in use. `--bucket` never changes `default`, which all
+    programs share, and never sets a data type, which the user may have removed from the keys to convert them.
     """
-    first_key = await anext(client.keys(prefix="", bucket=given.bucket), None)
-    return first_key is not None or given.settings.conflict in DATA_TYPES
+    if is_redirected and (given.bucket == DEFAULT_BUCKET or given.settings.conflict in DATA_TYPES):
+        return True
+    return await anext(client.keys(prefix="", bucket=given.bucket), None) is not None
 
 
 def _up_to_wrong_type(batch: list[Line], buckets: Mapping[str, BucketInfo], *, is_redirected: bool) -> list[Line]:
@@ -306,6 +308,8 @@ def _plan(
         ZdynamoError: The read has failed, or the bucket cannot store the value.
     """
     kind = _kind_of(stored.bucket, buckets)
+    if kind == "lww":  # Each sibling would replace the one before it.
+        stored = replace(stored, siblings=stored.unexpired(now_ms)[-1:])
     if read is None and (kind in DATA_TYPES or len(stored.siblings) > 1):  # No single write can test the condition.
         line.outcome = "kept"
         return ()

@@ -179,6 +179,26 @@ def test_a_copy_gets_the_settings_unless_its_bucket_is_in_use(run, db):
     assert (settings["new"], settings.get("used"), settings["exact"]) == (("lww", HOUR_MS), None, ("siblings", 0))
 
 
+@pytest.mark.parametrize(("bucket", "arguments"), [("in-use", ()), ("default", ("--bucket=default",))])
+def test_the_dump_of_one_bucket_gives_no_expiry_to_a_bucket_that_others_use(run, db, bucket, arguments):
+    db.put("theirs", 1, bucket="in-use")
+    db.clear(bucket="default")
+    settings = json.dumps({"settings": {"expiry_ms": HOUR_MS}, "bucket": "in-use"})
+
+    done = run("load", *arguments, stdin=f"{settings}\n{lines('in-use', loaded=1)}")
+
+    assert (done.returncode, done.stdout) == (0, "1 key written\n")
+    assert "keeps settings that differ from line 1" in done.stderr
+    assert bucket not in [each.name for each in db.buckets()]
+
+
+def test_a_load_of_siblings_into_an_lww_bucket_can_be_repeated(run, db):
+    line = json.dumps({"bucket": "lww", "key": "converted", "siblings": [{"value": "a"}, {"value": "b"}]})
+
+    assert [run("load", stdin=line).returncode for _ in range(2)] == [0, 0]
+    assert db.get("converted", bucket="lww").value == b"b"
+
+
 def test_a_dump_with_settings_is_a_list_of_keys(run, db):
     db.put("listed", 1, bucket="lww")
     dump = run("dump", "-b", "lww", "--prefix=listed").stdout
