@@ -195,6 +195,8 @@ class Failover:
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
         """Prefer `link`, which has completed a call, to the nodes at which that call had stalled before."""
+        if now_ms - link.outstanding.get(call.id, now_ms) >= call.timeout_ms:
+            return  # It was slow too, so they may all have waited for the same replicas.
         overtaken = list(takewhile(lambda stalled: stalled is not link, call.stalled_at))
         if overtaken:  # Otherwise all owners could be overtaken, and a slow one would get its calls back.
             link.quorum_probe = None
