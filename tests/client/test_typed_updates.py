@@ -178,6 +178,24 @@ def test_a_default_from_a_clock_does_not_hide_unknown_fields(updated, tick):
     assert updated(Stamped, {"new": 1}, lambda _: Stamped(5)) == {"at": 5, "new": 1}
 
 
+def test_many_unknown_fields_need_no_more_reads_than_one(updated):
+    reads = []
+
+    @dataclass
+    class Counted:
+        sku: str
+
+        def __post_init__(self):
+            reads.append(self.sku)
+
+    few = {"sku": "few", "new": 1}
+    many = {"sku": "many"} | {f"new{number}": number for number in range(100)}
+
+    assert updated(Counted, few, lambda read: read) == few
+    assert updated(Counted, many, lambda read: read) == many
+    assert reads.count("many") == reads.count("few")
+
+
 def test_a_delete_removes_unknown_fields(updated):
     assert updated(Line, TEA, lambda _: DELETE) is None
 

@@ -38,7 +38,7 @@ class UnknownFields:
     def __init__(self, value: Any, stored: Any, load: Callable[[Any], Any]) -> None:
         self._stored = stored
         self._load = load
-        self._is_ignored: dict[tuple[Any, ...], bool] = {}  # Objects of one shape share the result of a probe.
+        self._is_ignored: dict[tuple[Any, ...], dict[Any, bool]] = {}  # Objects of one shape share their probes.
         self._origins: dict[int, Origin] = {}  # By the identity of their value.
         self._root = self._collect(value, stored) if _has_more(stored, try_to_plain(value)) else None
 
@@ -81,18 +81,22 @@ class UnknownFields:
         written = places_in(try_to_plain(value) or ())
         known = frozenset((*declared, *written, *getattr(value, "__pydantic_computed_fields__", ())))
         others = [place for place in places_in(stored) if place not in known]
-        return {place: stored[place] for place in others if self._ignores(value, known, stored, place)}
+        is_ignored = self._is_ignored.setdefault((type(value), known), {})
+        if unprobed := [place for place in others if place not in is_ignored]:
+            is_ignored |= self._probe(value, stored, unprobed)
+        return {place: stored[place] for place in others if is_ignored[place]}
 
-    def _ignores(self, value: Any, known: frozenset[Any], stored: Any, place: Any) -> bool:
-        shape = (type(value), known, place)
-        if shape not in self._is_ignored:
-            probed = stored.copy() if isinstance(stored, dict) else list(stored)
+    def _probe(self, value: Any, stored: Any, places: list[Any]) -> dict[Any, bool]:
+        """Return whether the class ignores each field. A probe reads the whole value, so it covers many fields."""
+        probed = stored.copy() if isinstance(stored, dict) else list(stored)
+        for place in places:
             probed[place] = PROBE
-            is_object = isinstance(stored, dict) and not isinstance(value, Mapping)
-            self._is_ignored[shape] = self._reads_same_with(stored, probed) or (
-                is_object and self._only_inspects(stored, place)
-            )
-        return self._is_ignored[shape]
+        if self._reads_same_with(stored, probed):
+            return dict.fromkeys(places, True)
+        if half := len(places) // 2:
+            return self._probe(value, stored, places[:half]) | self._probe(value, stored, places[half:])
+        is_object = isinstance(stored, dict) and not isinstance(value, Mapping)
+        return {places[0]: is_object and self._only_inspects(stored, places[0])}
 
     def _only_inspects(self, stored: dict[Any, Any], name: Any) -> bool:
         """Return True if a field has no effect, and the class treats each probe as it does under an invented name."""
