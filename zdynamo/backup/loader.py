@@ -47,6 +47,10 @@ from zdynamo.protocol.cluster import DATA_TYPES, DataType
 from zdynamo.system.interrupts import in_daemon_thread
 
 BATCH_LINES = 200
+# A conditional put waits for its key's first owner, which may be distant or slow. To share that wait among more keys, a
+# batch may have `LINES_PER_MS` lines for each millisecond that the previous one took.
+LINES_PER_MS = 3
+BATCH_LINES_MAX = 3_000
 BATCH_BYTES = 16 * 2**20
 BATCH_BUCKETS = 32  # Buckets that are created concurrently, and therefore share changes of the layout.
 CREATION_MS = 60_000
@@ -118,21 +122,24 @@ async def load_lines(
     buckets = {each.name: each for each in await client.buckets()}
     limits = (await client.topology()).limits or DEFAULTS
     sender = BulkSender(client._now_ms, client._deadline_ms)
-    batches = _batches(_stop_at_other_format(_parse(lines, bucket, expected_bucket, limits.value_bytes_max)))
+    parsed = _stop_at_other_format(_parse(lines, bucket, expected_bucket, limits.value_bytes_max))
+    keys_max = BATCH_LINES
+    batches = _batches(parsed, lambda: keys_max)
     while batch := await in_daemon_thread(lambda: next(batches, [])):  # Reading may block.
-        started = time.monotonic()
+        started_at_ms = client._now_ms()
         if is_settings := batch[0].settings is not None:
             create = partial(_create, client, buckets=buckets, is_redirected=bool(bucket))
             await asyncio.gather(*(create(line, line.settings) for line in batch if line.settings))
         else:
             batch = _up_to_wrong_type(batch, buckets, is_redirected=bool(bucket))
             await _write(client, sender, batch, buckets, overwrites=overwrites)
+            keys_max = min(BATCH_LINES_MAX, max(BATCH_LINES, LINES_PER_MS * (client._now_ms() - started_at_ms)))
         for line in batch:
             report(line)
         if any(line.is_fatal for line in batch):
             return
         if throttle and not is_settings:
-            await asyncio.sleep(time.monotonic() - started)
+            await asyncio.sleep((client._now_ms() - started_at_ms) / 1000)
 
 
 def _parse(
@@ -194,12 +201,13 @@ def _stop_at_other_format(lines: Iterator[Line]) -> Iterator[Line]:
         yield from invalid
 
 
-def _batches(lines: Iterable[Line]) -> Iterator[list[Line]]:
+def _batches(lines: Iterable[Line], keys_max: Callable[[], int]) -> Iterator[list[Line]]:
     """Group consecutive lines. A batch has either settings or keys, and no bucket or key twice."""
     for is_settings, run in groupby(lines, lambda line: line.settings is not None):
         batch: dict[object, Line] = {}
-        size, lines_max = 0, BATCH_BUCKETS if is_settings else BATCH_LINES
+        size = 0
         for line in run:
+            lines_max = BATCH_BUCKETS if is_settings else keys_max()
             if line.identity in batch or len(batch) >= lines_max or size >= BATCH_BYTES:
                 yield list(batch.values())
                 batch, size = {}, 0
@@ -270,7 +278,7 @@ async def _write(
     """Write each key, and record the outcome in its line.
 
     A first pass writes keys on the condition that they are absent, which saves a read. The second reads the keys that
-    the first has kept, and compares them with their lines.
+    the first has kept, and compares them with their lines. To overwrite, only the second is needed.
     """
 
     async def apply(keys: list[tuple[Line, Stored]], reads: Iterable[Outcome | None]) -> None:
@@ -288,8 +296,10 @@ async def _write(
             _record_failures([line for line, _ in remaining], await client._run(steps))
 
     keys = [(line, line.stored) for line in batch if line.stored and not line.error]
-    await apply(keys, repeat(None))
-    if keys := [(line, stored) for line, stored in keys if line.outcome == "kept"]:
+    if not overwrites:
+        await apply(keys, repeat(None))
+        keys = [(line, stored) for line, stored in keys if line.outcome == "kept"]
+    if keys:
         await apply(keys, await client._run(sender.send([make_get(stored.key, stored.bucket) for _, stored in keys])))
 
 
