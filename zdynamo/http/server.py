@@ -116,7 +116,9 @@ def allowed_host_names(settings: GatewaySettings, listening: socket.socket) -> f
     """
     if OPEN not in own_credentials() and not ipaddress.ip_address(listening.getsockname()[0]).is_loopback:
         return None
-    return frozenset(name.lower() for name in (*settings.names, settings.served_by.rpartition(":")[0]))
+    return frozenset(
+        name.lower() for name in (*settings.names, settings.served_by.rpartition(":")[0], socket.gethostname())
+    )
 
 
 def _report_export_failure(reason: str) -> None:

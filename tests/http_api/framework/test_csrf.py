@@ -14,6 +14,7 @@ from zdynamo.http.server import allowed_host_names
 from zdynamo.testkit.cluster import InProcessCluster
 
 NAMES = frozenset({"node-1", "proxy.example"})
+OWN = NAMES | {socket.gethostname().lower()}  # A server also accepts the name of its machine.
 
 
 @pytest.fixture(scope="module")
@@ -49,7 +50,7 @@ def test_a_lookalike_host_name_is_rejected(host: bytes) -> None:
         check_host([(b"host", host)], NAMES)
 
 
-@pytest.mark.parametrize(("tokens", "names"), [("", NAMES), ("none", NAMES), ("{} none", NAMES), ("{}", None)])
+@pytest.mark.parametrize(("tokens", "names"), [("", OWN), ("none", OWN), ("{} none", OWN), ("{}", None)])
 def test_on_other_addresses_any_name_is_accepted_only_if_a_token_is_required(monkeypatch, tokens, names):
     monkeypatch.setenv("ZDYNAMO_TOKEN", tokens.format(token()))
     settings = GatewaySettings(0, (), "node-1:7400", names=("proxy.example",))
