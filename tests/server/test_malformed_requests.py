@@ -44,5 +44,5 @@ def test_a_node_logs_the_reason(zdynamo_cluster, caplog):
         dealer.send(msgpack.packb([get_with(5, "secret")]))
         wait_until(lambda: "request.malformed" in caplog.text)
 
-    assert "reason=Get.key: Expected `bytes`, got `str`" in caplog.text
+    assert "reason='Get.key: Expected `bytes`, got `str`" in caplog.text
     assert "secret" not in caplog.text

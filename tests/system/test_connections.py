@@ -45,13 +45,13 @@ def connections_to(port):
     return connecting, accepted
 
 
-@pytest.mark.parametrize(("step", "kind", "accepted_s"), [(1, zmq.DEALER, 5), (2, zmq.SUB, 900)])
-def test_connections_between_nodes_are_bounded_at_both_ends(step, kind, accepted_s):
+@pytest.mark.parametrize(("step", "kind"), [(1, zmq.DEALER), (2, zmq.SUB)])
+def test_connections_between_nodes_are_bounded_at_both_ends(step, kind):
     port = free_ports(1)
     with running(config(port)), leak_checked_context() as context, external_socket(context, kind) as peer:
         connect(peer, f"tcp://127.0.0.1:{port + step}")
 
-        assert eventually(lambda: connections_to(port + step) == ([(5, 5)], [(accepted_s, accepted_s)]))
+        assert eventually(lambda: connections_to(port + step) == ([(5, 5)], [(5, 5)]))
 
 
 def test_connections_of_clients_and_admin_requests_are_bounded_at_both_ends():

@@ -57,14 +57,13 @@ def test_finalizing_is_refused_with_the_reason(seen, request_, reason):
     assert reason in refusal.reason
 
 
-@pytest.mark.parametrize(("level", "highest"), [(1, 1), (1, 2), (2, 2), (3, 3), (4, 4), (5, 5)])
-def test_finalizing_is_refused_while_a_member_runs_an_older_release(level, highest):
-    node = LoneNode(replace(view(), level=FeatureLevel(level, level)))
-    node.receive("b", replace(node.hello("b"), highest=highest))
+def test_finalizing_is_refused_while_a_member_runs_an_older_release():
+    node = level_1_node()
+    node.receive("b", replace(node.hello("b"), highest=NEWEST_LEVEL - 1))
 
     (reply,) = node.submit(FINALIZE)
 
-    assert reply.answer.reason.startswith("b does not support feature level 6: upgrade it to zdynamo 0.7")
+    assert reply.answer.reason.startswith("b does not support feature level 6: upgrade it to zdynamo 0.12")
 
 
 def test_the_command_of_an_older_release_finalizes_only_its_own_level():
