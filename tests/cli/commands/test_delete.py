@@ -16,10 +16,11 @@ def test_the_delete_is_sent_after_the_topology_has_arrived(monkeypatch):
     assert [delete.cluster for delete in node.data_requests()] == ["one"]  # Only the topology has this ID.
 
 
-def test_the_delete_succeeds_without_a_topology():
+def test_the_delete_is_not_sent_while_the_feature_level_is_unknown():
     with ScriptedNode(ScriptedCluster()) as node:
         node.holds = lambda request: isinstance(request, DescribeCluster)
 
-        done = zdynamo("delete", "k", "--node", node.address)
+        done = zdynamo("delete", "k", "--node", node.address, "--timeout-ms=200")
 
-    assert (done.returncode, done.stdout) == (0, b"OK, the key did not exist\n")
+    assert (done.returncode, node.data_requests()) == (1, [])
+    assert b"200 ms" in done.stderr

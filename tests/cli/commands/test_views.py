@@ -10,6 +10,7 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Addresses, Constants, Layout, MemberView
+from zdynamo.protocol.levels import NEWEST
 
 A, B, C = range(3)
 IDS = [letter * 16 for letter in "abc"]
@@ -28,7 +29,7 @@ def run(*arguments, **changes):
         )
         layout = Layout(11, 0, "rest", tuple(each.record.in_layout for each in members), PLACES)
         topology = Topology(b"", "c", IDS[A], Constants(5, 3, 1, 1), members, replace(layout, **changes), 1, 0)
-        node.script = lambda request: replace(topology, request=request.request)
+        node.script = lambda request: replace(topology, request=request.request, level=NEWEST)
         done = as_text(zdynamo(*arguments, ZDYNAMO_NODES=node.address))
     assert done.returncode == 0, done.stderr
     return done.stdout.replace(node.address, "ADDRESS")
