@@ -1,14 +1,12 @@
-"""`zdynamo delete` finds the owners of its key first, but does not depend on that."""
+"""`zdynamo delete` finds the owners of its key first, because only the first orders a delete and an update."""
 
 from support.cli import zdynamo
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
-from zdynamo.cli.commands import kv
 from zdynamo.protocol.client import DescribeCluster
 
 
-def test_the_delete_is_sent_after_the_topology_has_arrived(monkeypatch):
-    monkeypatch.setattr(kv, "FIND_OWNERS_MS", 30_000)
+def test_the_delete_is_sent_after_the_topology_has_arrived():
     with ScriptedNode(ScriptedCluster()) as node:
         done = zdynamo("delete", "k", "--node", node.address)
 

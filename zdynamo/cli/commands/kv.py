@@ -3,7 +3,6 @@
 import os
 import shlex
 import sys
-from contextlib import suppress
 from typing import Annotated, NoReturn
 
 import typer
@@ -25,13 +24,12 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.outcomes import exit_if_unknown, exit_if_unknown_in
 from zdynamo.console import FAILED, NOT_FOUND, note, show_json, show_value
-from zdynamo.errors import ConditionFailed, Refused, RequestError, SiblingsFound
+from zdynamo.errors import ConditionFailed, Refused, SiblingsFound
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.parsing.json_size import HUGE_BYTES, check_stored_size
 from zdynamo.parsing.text import join_chunks, read_chunks, to_utf8
 
 INPUT_BYTES_MAX = 64 * 2**20  # The highest setting of limits.value_bytes_max.
-FIND_OWNERS_MS = 100  # After this time, `delete` proceeds without the topology.
 
 FROM_INPUT = "-"  # As KEY, reads the keys from standard input.
 
@@ -234,8 +232,6 @@ def delete(
         note("-r and -w are ignored with --prefix and --all: to apply them, pipe `zdynamo keys` to `zdynamo delete -`")
     read_context = _parse_context(context, "--context", "omit --context to delete unconditionally")
     with connect(nodes, timeout_ms) as client, exit_if_unknown_in(client, bucket):
-        with suppress(RequestError):  # The delete reports its own error.
-            client.topology(deadline_ms=FIND_OWNERS_MS)  # Only a key's first owner orders a delete and an update.
         if not key or key == FROM_INPUT:
             from zdynamo.cli.commands import many_keys
 
