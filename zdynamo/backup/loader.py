@@ -277,8 +277,9 @@ async def _write(
 ) -> None:
     """Write each key, and record the outcome in its line.
 
-    A first pass writes keys on the condition that they are absent, which saves a read. The second reads the keys that
-    the first has kept, and compares them with their lines. To overwrite, only the second is needed.
+    Each key is read and compared with its line. A write that another client makes after that read is not in the put's
+    context, so it survives as a sibling. Buckets without siblings need a first pass of conditional puts instead, which
+    cost the nodes more. Only the keys that this pass has kept are then read.
     """
 
     async def apply(keys: list[tuple[Line, Stored]], reads: Iterable[Outcome | None]) -> None:
@@ -312,7 +313,7 @@ def _plan(
     *,
     overwrites: bool,
 ) -> Sequence[WriteRequest]:
-    """Return the writes of a line, and set its outcome. Without a `read`, the key must be absent.
+    """Return the writes of a line, and set its outcome. Without a `read`, they are conditional or postponed.
 
     Raises:
         ZdynamoError: The read has failed, or the bucket cannot store the value.
@@ -320,7 +321,7 @@ def _plan(
     kind = _kind_of(stored.bucket, buckets)
     if kind == "lww":  # Each sibling would replace the one before it.
         stored = replace(stored, siblings=stored.unexpired(now_ms)[-1:])
-    if read is None and (kind in DATA_TYPES or len(stored.siblings) > 1):  # No single write can test the condition.
+    if read is None and kind not in ("lww", "linearizable"):
         line.outcome = "kept"
         return ()
     found = read if read is None or isinstance(read, Absent) else answer_of(read, Found)

@@ -12,8 +12,6 @@ from support.scripted_node import ScriptedCluster, ScriptedNode
 from zdynamo.client.api.bulk_sender import LONG_DEADLINE_TIMEOUTS
 from zdynamo.protocol.client import Delete, Get, Overloaded, Put, Refused
 
-SIBLINGS = b'{"key": "%b", "siblings": [{"value": "x"}, {"value": "y"}]}\n'  # `load` reads such a key first.
-
 
 @pytest.fixture
 def node():
@@ -69,8 +67,8 @@ def test_a_delete_of_one_key_reports_whether_it_existed(node, line, output):
         ("dump", b"", Get),
         ("delete -", b"a1\nb\n", Delete),
         ("delete --all --yes", b"", Delete),
-        ("load --overwrite", SIBLINGS % b"a1" + SIBLINGS % b"b", Get),
-        ("load", b'{"key": "a1", "value": 1}\n{"key": "b", "value": 1}\n', Put),
+        ("load --overwrite", b'{"key": "a1", "value": 1}\n{"key": "b", "value": 1}\n', Get),
+        ("load --overwrite", b'{"key": "a1", "value": 1}\n{"key": "b", "value": 1}\n', Put),
     ],
 )
 def test_a_bulk_command_repeats_a_request_that_ran_out_of_time(node, line, stdin, kind):
