@@ -56,7 +56,7 @@ RESULTS = {
     "service-level": Section(service_level, render_service_level, service_level.Options()),
 }
 SIZING = {
-    "capacity": Section(capacity, render_capacity, capacity.Options(only="real")),
+    "capacity": Section(capacity, render_capacity, capacity.Options(only="real", durability="interval")),
     "volume": Section(volume, render_volume, volume.Options(keys=3_000_000, steps=("load", "crash", "backup"))),
     "memory": Section(memory, render_memory, memory.Options()),
     "expiry": Section(expiry, render_expiry, expiry.Options()),

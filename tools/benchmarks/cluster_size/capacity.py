@@ -50,6 +50,7 @@ class Options(Struct):
     modelled: Annotated[Sequence[int], "sizes of the modelled clusters"] = (3, 12, 24, 96)
     only: Annotated[Literal["real", "model"] | None, "run only this part"] = None
     grown: Annotated[bool, "grow the modelled clusters from three nodes, one node at a time"] = False
+    durability: Annotated[Literal["always", "interval"], "storage.durability of the real nodes"] = "always"
     seconds: Seconds = 1.2
     rounds: Rounds = 3
 
@@ -85,7 +86,8 @@ def run(options: Options) -> Result:
 def _measure_processes(nodes: int, options: Options) -> Costs:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))  # Each client connects to each node.
-    with running_cluster("capacity", nodes=nodes, memory=False, environment=PATIENT) as cluster:
+    environment = PATIENT | {"ZDYNAMO_STORAGE_DURABILITY": options.durability}
+    with running_cluster("capacity", nodes=nodes, memory=False, environment=environment) as cluster:
         with Client(*cluster.addresses, deadline_ms=30_000) as client:
             client.create_bucket(LINEARIZABLE, consistency="linearizable")
         core = max(os.sched_getaffinity(0))
