@@ -21,7 +21,7 @@ from msgspec import Struct
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.core.ring.layout import is_valid_layout
 from zdynamo.errors import BackupError, StoreDamaged
-from zdynamo.formats.header import BACKUP_FORMATS, FormatHeader
+from zdynamo.formats.header import BACKUP_FORMATS, FormatHeader, is_backup_format
 from zdynamo.protocol.cluster import MemberRecord, NodeId
 from zdynamo.protocol.linearizable import TERM_MAX
 from zdynamo.storage.verify import verify_checkpoint
@@ -79,11 +79,6 @@ class Manifest(Struct, frozen=True, kw_only=True, dict=True):
     def size_of(self, nodes: Iterable[MemberRecord]) -> int:
         """Return the total size of the nodes' files in bytes."""
         return sum(file.size for node in nodes for file in self.files[node.id].values())
-
-
-def manifest_format(cluster: BackedUpCluster, *, partial: bool) -> int:
-    """Return the format of a backup. A partial one has format 2 or later, because 0.2 would take it for complete."""
-    return max(BACKUP_FORMATS.get(cluster.level.prepared, 0), 2 if partial else 0)
 
 
 def read_manifest(folder: Path) -> tuple[Path, Manifest]:
@@ -159,14 +154,8 @@ def _validate(manifest: Manifest) -> None:
     if not 0 <= manifest.cluster.term < TERM_MAX:
         raise ValueError("its term is out of range")
     datetime.fromisoformat(manifest.made_at)  # A restore computes its first term from this time.
-    expected_format = manifest_format(manifest.cluster, partial=manifest.partial)
-    if manifest.format != expected_format and not _is_from_earlier_release(manifest):
+    if not is_backup_format(manifest.format, manifest.cluster.level.prepared, partial=manifest.partial):
         raise ValueError("its feature level does not match its format")
-
-
-def _is_from_earlier_release(manifest: Manifest) -> bool:
-    """Return True for a backup that release 0.3 or later took at a level for which it has no format number."""
-    return manifest.cluster.level.prepared >= 3 and manifest.format == (2 if manifest.partial else 0)
 
 
 def check_node(backup: Path, manifest: Manifest, node: MemberRecord, scratch: Path) -> None:

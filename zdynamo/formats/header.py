@@ -26,3 +26,17 @@ class FormatHeader(Struct, frozen=True):
         is_named = re.fullmatch(r"\d[\w.+-]{0,40}", self.version) and self.version != __version__
         needed = f"zdynamo {self.version} or later" if is_named else "a newer release of zdynamo"
         return f"{path} has format {self.format}, and zdynamo {__version__} reads formats up to {newest}: use {needed}"
+
+
+def backup_format(level: int, *, partial: bool) -> int:
+    """Return the format of a backup. A partial one has format 2 or later, because 0.2 would take it for complete."""
+    return max(BACKUP_FORMATS.get(level, 0), 2 if partial else 0)
+
+
+def is_backup_format(number: int, level: int, *, partial: bool) -> bool:
+    """Return True if a backup of a prepared level can have this format.
+
+    A release that does not know the level writes the format of level 0. That is possible from level 3 on.
+    """
+    is_unknown_level = level >= 3 and number == backup_format(0, partial=partial)
+    return is_unknown_level or number == backup_format(level, partial=partial)
