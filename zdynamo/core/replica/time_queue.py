@@ -21,7 +21,12 @@ class TimeQueue:
     def __init__(self, store: Store, prefix: bytes) -> None:
         self._store = store
         self._prefix = prefix
-        self.heads = first_entries(store, prefix)  # By partition, a lower bound of its entries. Absent if it has none.
+        self.heads: dict[int, bytes] = {}  # By partition, a lower bound of its entries. Absent if it has none.
+        start = prefix
+        while (found := next(store.scan(start, prefix + b"\xff\xff"), None)) is not None:
+            partition = partition_of_storage_key(found[0][len(prefix) :])
+            self.heads[partition] = found[0]
+            start = prefix + (partition + 1).to_bytes(PREFIX_BYTES, "big")
 
     def entry(self, key: bytes, time_ms: int) -> bytes:
         """Return the store key of a storage key's entry."""
@@ -54,14 +59,3 @@ class TimeQueue:
             del self.heads[partition]
         elif is_at_head:
             self.heads[partition] = end
-
-
-def first_entries(store: Store, prefix: bytes) -> dict[int, bytes]:
-    """Return each partition's first store key among those that consist of `prefix`, a partition number and more."""
-    first: dict[int, bytes] = {}
-    start = prefix
-    while (found := next(store.scan(start, prefix + b"\xff\xff"), None)) is not None:
-        partition = partition_of_storage_key(found[0][len(prefix) :])
-        first[partition] = found[0]
-        start = prefix + (partition + 1).to_bytes(PREFIX_BYTES, "big")
-    return first
