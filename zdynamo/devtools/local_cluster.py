@@ -35,7 +35,7 @@ IDENTITY = "membership.json"  # Exists in the data directory of a node that belo
 STOP_SECONDS = 10.0  # Grace period before SIGKILL.
 # The variables that name no cluster, address or file. A benchmark chooses its own storage engine and bucket.
 TUNING = re.compile(
-    r"ZDYNAMO_(QUORUM_|REPAIR_|MEMBERSHIP_|LOG_|TRACING_|COMPAT_|STORAGE_(?!ENGINE)|LIMITS_(?!BUCKETS)"
+    r"ZDYNAMO_(QUORUM_|REPAIR_|MEMBERSHIP_|LOG_|TRACING_|STORAGE_(?!ENGINE)|LIMITS_(?!BUCKETS)"
     r"|CLUSTER_(N|PARTITIONS)$|NODE_(PRIORITY|WEIGHT|ZONE)$)"
 )
 
