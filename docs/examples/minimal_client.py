@@ -52,11 +52,13 @@ class MinimalClient:
             message = [*tag, request, self.cluster, *([left_ms, *rest] if rest else [b""])]  # b"": no token
             address = at or self.owner_of(bucket.encode(), key, attempt)
             answer = self.exchange(address, message, left_ms)
-            if answer and answer[0] in (OVERLOADED, REFUSED) and (answer[0] == OVERLOADED or answer[3]):
+            if answer is None:
+                break
+            if answer[0] == OVERLOADED or (answer[0] == REFUSED and answer[3]):
                 time.sleep(0.02)  # the request was not executed, so a retry is safe
-            elif answer and answer[0] in (QUORUM_NOT_MET, OUTCOME_UNKNOWN, REFUSED):
+            elif answer[0] in (QUORUM_NOT_MET, OUTCOME_UNKNOWN, REFUSED):
                 raise RuntimeError(f"answer {answer}")
-            elif answer:
+            else:
                 return answer
         raise TimeoutError("no response: a write may or may not have been stored")
 
