@@ -1,14 +1,14 @@
 """The progress of a rebalance, and the members that delay it by being unavailable or reporting an obstacle."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any, Literal
 
 from msgspec import Struct, to_builtins
 
 from zdynamo.admin.ownership import leaving_members, needs_rebalance, owners_before_and_after, target_owners
 from zdynamo.admin.snapshot import ClusterSnapshot, by_name
-from zdynamo.plurals import counted
+from zdynamo.plurals import counted, joined
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import NodeId
 
@@ -165,11 +165,11 @@ def summarize_rebalance(rebalance: Rebalance, *, with_counts: bool = True) -> st
     if rebalance.deferred:
         parts.append(f"partitions in later stages: {rebalance.deferred}")
     if rebalance.takers:
-        parts.append(f"receiving: {join_names(rebalance.takers)}")
+        parts.append(f"receiving: {joined(rebalance.takers)}")
     if rebalance.leavers:
-        parts.append(f"leaving: {join_names(rebalance.leavers)}")
+        parts.append(f"leaving: {joined(rebalance.leavers)}")
     if rebalance.waits_for:
-        parts.append(f"waiting for {join_names(map(_format_blocker, rebalance.waits_for))}")
+        parts.append(f"waiting for {joined(map(_format_blocker, rebalance.waits_for))}")
     return "; ".join(parts)
 
 
@@ -221,8 +221,3 @@ def _format_blocker(blocker: Blocker) -> str:
     minutes = (blocker.for_ms or 0) // 60_000
     state = "not responding" if blocker.state == "silent" else blocker.state
     return f"{blocker.name} ({state}{f' for {minutes} min' if minutes else ''})"
-
-
-def join_names(names: Iterable[str]) -> str:
-    *others, last = names
-    return f"{', '.join(others)} and {last}" if others else last

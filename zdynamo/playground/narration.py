@@ -8,7 +8,7 @@ from zdynamo import errors
 from zdynamo.playground.frames import Copy, Flight, Frame, format_value
 from zdynamo.playground.player import SLOW_MS, Request
 from zdynamo.playground.runs import Action, Setup
-from zdynamo.plurals import counted
+from zdynamo.plurals import counted, joined
 
 Tone = Literal["action", "detail", "result", "failure"]
 
@@ -72,12 +72,6 @@ class Sentence(NamedTuple):
     text: str
     tone: Tone = "detail"
     key: str | None = None  # The key that the page selects for this sentence.
-
-
-def joined(words: Iterable[str]) -> str:
-    """Join words as in "a, b and c"."""
-    *others, last = words
-    return f"{', '.join(others)} and {last}" if others else last
 
 
 def listed(names: Iterable[str]) -> str:

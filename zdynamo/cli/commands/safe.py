@@ -6,7 +6,6 @@ from typing import Annotated
 import typer
 from msgspec import to_builtins
 
-from zdynamo.admin.rebalance import join_names
 from zdynamo.admin.safety import SafetyViolation, find_violations, partitions_left_on_one_machine, surviving_replicas
 from zdynamo.admin.snapshot import ClusterSnapshot, expand_hosts
 from zdynamo.admin.zones import colocated_partitions
@@ -24,7 +23,7 @@ from zdynamo.cli.options import (
 )
 from zdynamo.cli.snapshots import inspect_cluster
 from zdynamo.console import FAILED, note, show_json, show_line
-from zdynamo.plurals import counted
+from zdynamo.plurals import counted, joined
 from zdynamo.protocol.cluster import MemberView, NodeId
 
 LISTED_MAX = 5  # Maximum partitions listed in a message.
@@ -69,9 +68,7 @@ def safe(
         show_line(f"safe to {action} {member_names(members)}: {summarize_survivors(ids, snapshot)}")
     emptied = sorted(each.name for each in snapshot.descriptions.values() if each.counters.get("partitions.emptied"))
     if emptied and not as_json:
-        note(
-            f"{join_names(emptied)} started empty, so keys may be missing: reattach the disks before other maintenance"
-        )
+        note(f"{joined(emptied)} started empty, so keys may be missing: reattach the disks before other maintenance")
     if violations:
         raise typer.Exit(FAILED)
 
@@ -87,7 +84,7 @@ def summarize_survivors(nodes: Set[NodeId], snapshot: ClusterSnapshot) -> str:
 
 def member_names(members: Sequence[MemberView]) -> str:
     """List the members in a sentence, such as `a, b and c`."""
-    return join_names(member.record.name for member in members)
+    return joined(member.record.name for member in members)
 
 
 def with_verb(members: Sequence[MemberView], singular: str, plural: str) -> str:
