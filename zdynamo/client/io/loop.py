@@ -210,11 +210,10 @@ class LoopClient(AsyncClient):
         on_outcome: Callable[[Outcome], None],
         *,
         skips_queue: bool = False,
-    ) -> Call[Outcome]:
+    ) -> None:
         """Send a request with its own `token` field, untraced, and call `on_outcome` once with its raw outcome.
 
         The callback runs later on the event loop, and must not raise. If the client is closed, it gets `DriverEnded`.
-        The returned call counts the attempts.
         """
         if deadline_ms is None:
             deadline_ms = self._deadline_ms
@@ -225,7 +224,6 @@ class LoopClient(AsyncClient):
             self._driver().submit(call)
         except RequestError as error:
             asyncio.get_running_loop().call_soon(on_outcome, DriverEnded(error))
-        return call
 
     async def run_steps(self, steps: StepsTo[T]) -> T:
         """Run a multi-step operation whose requests keep their own `token` fields, as in `send`."""
