@@ -16,7 +16,7 @@ from zdynamo.system.processes import command
 
 pytestmark = pytest.mark.slow
 
-CEILING = Path(__file__).parents[2] / "tools" / "ceiling.py"
+BENCH = Path(__file__).parents[2] / "tools" / "bench.py"
 SIMULATE = command("zdynamo", "simulate", "--seeds=1000", "--jobs=2")
 
 
@@ -25,7 +25,7 @@ SIMULATE = command("zdynamo", "simulate", "--seeds=1000", "--jobs=2")
     [
         (SIMULATE, signal.SIGTERM),
         (SIMULATE, signal.SIGKILL),
-        ([sys.executable, CEILING, "--seconds=60", f"--port={free_ports(1)}"], signal.SIGKILL),
+        ([sys.executable, BENCH, "ceiling", "--seconds=60", f"--port={free_ports(1)}"], signal.SIGKILL),
     ],
     ids=["simulate-SIGTERM", "simulate-SIGKILL", "ceiling-SIGKILL"],
 )

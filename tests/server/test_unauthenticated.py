@@ -195,7 +195,7 @@ def test_a_client_tries_each_token_again_after_a_key_rotation(tmp_path: Path) ->
     port = free_ports(1)
 
     with Client(f"127.0.0.1:{port}", token=f"{token_of(new)} {token_of(old)} none", deadline_ms=10_000) as client:
-        for number, keys in enumerate(([old_file], [], [new_file], [old_file, new_file])):
+        for number, keys in enumerate(([old_file], ["none"], [new_file], [old_file, new_file])):
             with running(config(port, *keys, data=tmp_path / "data")):
                 client.put(f"key-{number}", number)
 

@@ -107,7 +107,7 @@ def test_embedded_nodes_ignore_a_freeze():
 
 
 def test_a_freeze_does_not_end_the_deadline_of_a_future():
-    future = CallFuture(within_ms=DAY_MS)
+    future = CallFuture(deadline_ms=DAY_MS)
 
     with freeze_time(new_year(2099)):
         assert not future.is_over

@@ -174,14 +174,14 @@ def test_a_zone_is_checked_and_removed_as_a_unit():
 
 
 @pytest.mark.slow
-def test_an_unknown_or_empty_zone_is_a_usage_error_that_lists_the_zones():
+def test_an_unknown_or_empty_zone_is_a_usage_error():
     with ipc_cluster(3, zones={"a": "west", "b": "\x1b[2J"}) as cluster:
         for command in (["safe", "stop"], ["leave"], ["remove"], ["join"], ["plan", "leave"]):
-            for zone in ("east", ""):
+            for zone, error in [("east", "there is no zone 'east': use one of \\x1b[2J, west"), ("", "not be empty")]:
                 done = cluster.run(*command, "--zone", zone)
 
                 assert (done.returncode, done.stderr.count("\n")) == (2, 1)
-                assert f"there is no zone {zone!r}: use one of \\x1b[2J, west" in done.stderr
+                assert error in done.stderr
 
         assert "it selects members, not new nodes" in cluster.run("plan", "join", "2", "--zone", "east").stderr
 

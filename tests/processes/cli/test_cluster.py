@@ -81,7 +81,7 @@ def test_two_puts_with_one_context_leave_siblings_until_a_put_resolves_them(clus
         assert cluster.run("put", "cart", value, "--context", seen).returncode == 0
 
     got, shown = cluster.run("get", "cart"), cluster.json("get", "cart")
-    assert got.returncode == 0
+    assert got.returncode == 1
     assert sorted(line[3:] for line in got.stdout.splitlines()) == [b"bread", b"milk"]
     assert [line[:3] for line in got.stdout.splitlines()] == [b"1: ", b"2: "]
     assert b"2 siblings" in got.stderr

@@ -220,7 +220,7 @@ def test_siblings_are_numbered(cluster: Local) -> None:
 
     got = cluster.run("get", "cart")
 
-    assert got.returncode == 0
+    assert got.returncode == 1
     assert sorted(got.stdout.splitlines()) in ([b"1: bread", b"2: milk"], [b"1: milk", b"2: bread"])
     assert b"2 siblings" in got.stderr
 
@@ -231,7 +231,7 @@ def test_siblings_can_be_resolved_as_get_suggests(cluster: Local) -> None:
     for value in ('{"milk": 1}', '{"bread": [2, null]}'):
         cluster.json("put", "data", value, "--as-json", "--context", seen, "--bucket", "carts")
 
-    output = failed(cluster.run("get", "data", "--bucket", "carts"), 0)
+    output = failed(cluster.run("get", "data", "--bucket", "carts"), 1)
     shown = cluster.json("get", "data", "--bucket", "carts")
     cluster.run(
         "put", "data", "-", "--as-json", "--context", shown["context"], "--bucket", "carts",

@@ -36,7 +36,7 @@ def test_a_power_cut_of_all_nodes_loses_only_unsynced_writes(tmp_path, durabilit
     assert done.returncode == int(loses_writes), done.stderr
     verdict = json.loads(done.stdout)
     assert verdict["faults"] == {"power-cut": 1}
-    assert (verdict["lost"] > 0) == loses_writes
+    assert (verdict["promises"]["no-lost-write"] > 0) == loses_writes
     assert verdict["promises"]["no-crash"] == verdict["promises"]["convergence"] == 0
     assert [
         RecoveryCause.POWER_CUT.description in (tmp_path / "run" / f"{name}.log").read_text() for name in "abc"
