@@ -161,6 +161,7 @@ def test_every_cell_of_valid_csv_is_kept(flags, text):
         ("from_csv.py /dev/stdin", b"a,b\n1,2\na,b\n", "line 3 repeats the header"),
         ("from_csv.py /dev/stdin", b"a,b\n,\n", "line 2 has only empty cells"),
         ("from_csv.py /dev/stdin --key id", USERS + b"Total,,1220,\n", "line 6 may be a total"),
+        ("from_csv.py /dev/stdin", b"item,price\n,EUR\ntea,3\n", "line 2 may contain the units"),
         ("from_csv.py /dev/stdin", "a,b\n1,2\n".encode("utf-16-le"), "--encoding"),
         ("from_csv.py /dev/stdin --key id", USERS + b"9,Eve,0,\n", "line 6: the key '9'"),
         ("from_csv.py /dev/stdin --key id", USERS + b"10,Eve\n", "line 6 has 2 cells"),

@@ -12,6 +12,7 @@ from support.deadlines import SETUP_MS
 from support.local import local
 
 from zdynamo import AsyncClient, Client
+from zdynamo.client.io.completions import seconds_left
 from zdynamo.client.io.futures import CallFuture
 from zdynamo.devtools.local_cluster import free_ports
 from zdynamo.server.clock import system_now
@@ -110,7 +111,7 @@ def test_a_freeze_does_not_end_the_deadline_of_a_future():
     future = CallFuture(deadline_ms=DAY_MS)
 
     with freeze_time(new_year(2099)):
-        assert not future.is_over
+        assert seconds_left(future)
 
 
 @pytest.mark.zdynamo(nodes=1)

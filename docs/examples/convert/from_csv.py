@@ -102,12 +102,14 @@ def check_names(names: list[str], where: str, remedy: str, options: argparse.Nam
         sys.exit(f"{where} has repeated names: {remedy}")
 
 
-def describe_filler(cells: list[str], names: list[str]) -> str:
+def describe_filler(cells: list[str], names: list[str], *, is_first: bool) -> str:
     """Return the reason why a row may not be data, or an empty string."""
     if not any(cells):
         return "has only empty cells"
     if [cells[0].lstrip("\ufeff"), *cells[1:]] == names:  # As in concatenated files.
         return "repeats the header"
+    if is_first and not cells[0] and not re.search(r"\d", "".join(cells)):
+        return "may contain the units of the header"
     return "may be a total" if cells[0].lower() == "total" and not all(cells) else ""
 
 
@@ -127,10 +129,10 @@ def read_records(lines: Iterator[str], options: argparse.Namespace) -> Iterator[
         _, names = next(rows)
         remedy = f"if line {start} is a title, remove it; if the file has no header, pass --columns"
         check_names(names, f"the header in line {start}", remedy, options)
-    for number, cells in rows:
+    for index, (number, cells) in enumerate(rows):
         if len(cells) == 1 < len(names) and cells[0].isspace():  # The line is blank.
             continue
-        if options.fillers != "keep" and (filler := describe_filler(cells, names)):
+        if options.fillers != "keep" and (filler := describe_filler(cells, names, is_first=index == 0)):
             if options.fillers == "skip":
                 continue
             sys.exit(f"line {number} {filler}: pass --fillers skip or --fillers keep, and remove any title")
@@ -196,7 +198,7 @@ parser.add_argument(
 parser.add_argument("--quote", choices=['"', "'", ""], metavar="CHARACTER", help="encloses cells; '' if nothing does")
 parser.add_argument("--spaces", choices=["keep", "strip"], help="what to do with spaces around cells")
 parser.add_argument(
-    "--fillers", choices=["keep", "skip"], help="what to do with empty rows, totals and repeated headers"
+    "--fillers", choices=["keep", "skip"], help="what to do with empty rows, totals, units and repeated headers"
 )
 parser.add_argument("--encoding", default="utf-8", help="for a file without a byte order mark")
 arguments = parser.parse_args()
