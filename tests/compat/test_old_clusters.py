@@ -161,7 +161,8 @@ def test_a_node_that_migrated_beside_paused_members_leaves_their_level(stack, mo
 @pytest.mark.release
 def test_a_0_4_cluster_that_was_killed_during_a_join_keeps_every_write_and_completes_the_join(stack):
     program = [build_release("0.4").python, Path(__file__).with_name("killed_join.py")]
-    subprocess.run(program, env=os.environ | {"PYTHONPATH": str(ROOT / "tools")}, check=True)
+    slow_join = {"ZDYNAMO_LIMITS_BACKGROUND_BYTES_PER_S": "16384"}  # It must not finish before the kill.
+    subprocess.run(program, env=os.environ | slow_join | {"PYTHONPATH": str(ROOT / "tools")}, check=True)
     acknowledged = json.loads(Path("acknowledged.json").read_text())
     hint_count = sum(map(count_hints, NAMES))
     assert membership_in(Path("a")).layout.step == "taking" and hint_count

@@ -63,7 +63,7 @@ def test_every_test_belongs_to_exactly_one_target():
     release = collect_target("test-release")
 
     assert Counter(change + release) == Counter(collect("tests"))
-    assert [test for test in change if "finalizes_under_load" in test]
+    assert [test for test in change if "in_an_upgrade_and_a_rollback" in test]
     assert not [test for test in release if re.search("old_programs|rolling_upgrade", test) and f"[{PREVIOUS}" in test]
     assert not [test for test in release if re.match(r"tests/compat/test_(interface|golden_data|migration)", test)]
 

@@ -39,12 +39,16 @@ export async function request(method, path, headers = {}, body = undefined) {
   return { line: `${method} /${path} → ${status} in ${elapsedMs} ms`, status, ok, headers: responseHeaders, bytes };
 }
 
-/** Return the bytes of a body that arrived, even if the server aborted the response. */
+/** Return the bytes of a body. Of a listing that the server has aborted, return those that arrived. */
 async function readBody(response) {
-  const reader = response.body?.getReader(), chunks = [];
+  const chunks = [];
   let isComplete = true;
   try {
-    for (let read; reader && !(read = await reader.read()).done;) chunks.push(read.value);
+    if (response.headers.get("content-type")?.startsWith("application/x-ndjson")) {
+      for (let reader = response.body.getReader(), read; !(read = await reader.read()).done;) chunks.push(read.value);
+    } else {
+      chunks.push(await response.arrayBuffer());
+    }
   } catch {
     isComplete = false;
   }
