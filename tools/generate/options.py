@@ -120,7 +120,10 @@ def options(section: str) -> Iterator[Option]:
     defaults = BucketSettings() if section == BUCKETS else getattr(Config(), section)
     described = descriptions(type(defaults).__name__)
     for key, kind in kinds(section).items():
-        yield Option(key, literal(getattr(defaults, key)), described[key], bounds(kind))
+        default = getattr(defaults, key)
+        if default is None:  # TOML has no such value. The bucket inherits the option of [quorum].
+            default = getattr(Config().quorum, key)
+        yield Option(key, literal(default), described[key], bounds(kind))
 
 
 def descriptions(settings: str) -> dict[str, str]:

@@ -132,7 +132,7 @@ def _bucket_problems(table: str, name: str, rules: BucketSettings, n: int) -> It
         if name == DEFAULT_BUCKET:
             yield f"[{table}] cannot be linearizable: choose another name"
         if rules != BucketSettings(expiry_ms=rules.expiry_ms, consistency="linearizable", grouped=rules.grouped):
-            yield f"[{table}] is linearizable, and accepts only expiry_ms and grouped: remove r, w, pr, pw and conflict"
+            yield f"[{table}] is linearizable, and accepts only expiry_ms and grouped: remove its other settings"
     for key in ("r", "w", "pr", "pw"):
         yield from _quorum_problems(f"{table}.{key}", getattr(rules, key), n)
     mode, _, function = rules.conflict.partition(":")

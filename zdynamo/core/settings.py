@@ -10,6 +10,7 @@ class NodeLimits(Struct, frozen=True, kw_only=True):
 
     r: int = 2
     w: int = 2
+    sloppy: bool = False
     replica_timeout_ms: int = 100
     full_reads_per_s: int = 20  # Gets that query all owners, with their batches. Further ones query a quorum first.
     key_bytes_max: int = 4096

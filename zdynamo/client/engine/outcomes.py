@@ -124,8 +124,8 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.WrongType(reason)
         case messages.Stale():
             raise errors.Refused(STALE, retry=True)
-        case messages.OutcomeUnknown(needed=needed, got=got):
-            raise errors.OutcomeUnknown(needed, got)
+        case messages.OutcomeUnknown(needed=needed, got=got, reason=reason):
+            raise errors.OutcomeUnknown(needed, got, detail=reason)
         case messages.Overloaded(retry_after_ms=retry_after_ms):
             raise errors.Overloaded(retry_after_ms)
         case NothingSent(reason=reason):

@@ -107,7 +107,7 @@ class Buckets:
         return is_linearizable and not (active and self.of_key(key).name in self.awaited)
 
     def of(self, name: str) -> Bucket:
-        """Return a bucket's settings. `r` and `w` are never 0."""
+        """Return a bucket's settings. `r` and `w` are never 0, and `sloppy` is never None."""
         return self._settings.get(name, self._default)
 
     def of_key(self, key: bytes) -> Bucket:
@@ -169,14 +169,16 @@ class Buckets:
 
     def _with_defaults(self, bucket: Bucket) -> Bucket:
         r, w = bucket.r or self._limits.r, bucket.w or self._limits.w
-        return replace(bucket, r=max(r, bucket.pr), w=max(w, bucket.pw))
+        sloppy = self._limits.sloppy if bucket.sloppy is None else bucket.sloppy
+        return replace(bucket, r=max(r, bucket.pr), w=max(w, bucket.pw), sloppy=sloppy)
 
 
 def table_digest(sections: Iterable[Section]) -> int:
     """Return a 64-bit hash with which nodes compare their sections."""
     entries = map(_as_entry, sorted(sections, key=lambda section: section.name))
     table = [
-        each.settings if each.consistency == "eventual" and not each.grouped else each.digested for each in entries
+        each.digested if each.consistency != "eventual" or each.grouped or each.creator else each.digested[0]
+        for each in entries
     ]
     return xxhash.xxh3_64_intdigest(msgpack.encode(table))
 

@@ -14,7 +14,7 @@ from zdynamo.protocol.cluster import DATA_TYPES, SETTINGS, Bucket, ClusterBucket
 
 
 def creator_of(request: ChangeBucket) -> int:
-    """Return the `ClusterBucket.creator` of a bucket that this request creates."""
+    """Return the hash in the `ClusterBucket.creator` of a bucket that this request creates."""
     return xxhash.xxh32_intdigest(request.request) or 1
 
 

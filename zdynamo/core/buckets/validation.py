@@ -52,8 +52,8 @@ def are_valid_drops(drops: tuple[BucketDrop, ...]) -> bool:
 def _linearizable_error(settings: Bucket) -> str:
     if settings.name == DEFAULT_BUCKET:
         return f"the bucket {DEFAULT_BUCKET} cannot be linearizable: choose another name"
-    if settings != Bucket(settings.name, expiry_ms=settings.expiry_ms):
-        return "a linearizable bucket always uses majorities and has no conflicts: omit r, w, pr, pw and conflict"
+    if settings.sloppy or settings != Bucket(settings.name, expiry_ms=settings.expiry_ms, sloppy=settings.sloppy):
+        return "a linearizable bucket uses majorities and has no conflicts: omit r, w, pr, pw, sloppy and conflict"
     return ""
 
 

@@ -46,6 +46,7 @@ class BucketSettings(Struct, forbid_unknown_fields=True):
     w: Quorum | UnsetType = UNSET
     pr: Quorum | UnsetType = UNSET
     pw: Quorum | UnsetType = UNSET
+    sloppy: bool | UnsetType = UNSET
     expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | Duration | UnsetType = UNSET
     conflict: Annotated[str, Meta(description=CONFLICT_MODES)] | UnsetType = UNSET
 

@@ -1,6 +1,6 @@
 """The operations that create, change and list buckets. As in `operations.py`, the docstrings describe the methods."""
 
-from typing import Literal, cast, get_args
+from typing import Any, Literal, cast, get_args
 
 from msgspec import Struct
 from msgspec.structs import asdict, replace
@@ -37,6 +37,7 @@ class BucketInfo(Struct, frozen=True):
     keys: int | None = None  # From `all_buckets`, the approximate number of keys that have a value.
     size_bytes: int | None = None  # From `all_buckets`, the approximate size of one uncompressed replica of those keys.
     grouped: bool = False  # The keys that are equal up to their first slash are stored together.
+    sloppy: bool | None = None  # Whether fallbacks count towards the quorums. If None, the cluster's default.
 
 
 def create_bucket(
@@ -50,6 +51,7 @@ def create_bucket(
     pw: int | None = None,
     expiry_ms: Duration | None = None,
     conflict: str | None = None,
+    sloppy: bool | None = None,
     grouped: bool = False,
     exist_ok: bool = False,
     deadline_ms: Duration | None = None,
@@ -62,12 +64,15 @@ def create_bucket(
             yet, and accepts no setting other than `expiry_ms` and `grouped`.
         r: The number of replicas that must respond to a read. If zero, the cluster's default.
         w: The number of replicas that must acknowledge a write. If zero, the cluster's default.
-        pr: The number of responses that must come from owners. If nonzero, fallbacks do not count towards `r`.
-        pw: The number of acknowledgements that must come from owners, not fallbacks.
+        pr: In a sloppy bucket, the number of responses that must come from owners. If nonzero, fallbacks do not count
+            towards `r`.
+        pw: In a sloppy bucket, the number of acknowledgements that must come from owners, not fallbacks.
         expiry_ms: The default TTL. If zero, values never expire.
         conflict: "siblings", "lww", "merge:MODULE:FUNCTION", or a data type: "counter", "set" or "map". A data type
             cannot be changed later, and its bucket must have no keys yet. A custom merge function must first appear in
             the nodes' configuration files.
+        sloppy: If True, fallbacks count towards `r` and `w`. Calls can then succeed without a quorum of the key's
+            owners, but reads can be stale and deleted values can return. If None, the cluster's `quorum.sloppy`.
         grouped: If True, the keys that are equal up to their first slash are stored together, so that `range` can read
             them in order. This cannot be changed later, and the bucket must have no keys yet.
         exist_ok: If True, accept an existing bucket that has this consistency and data type, and is grouped if
@@ -90,8 +95,8 @@ def create_bucket(
     consistency = cast("Consistency", check_text("consistency", consistency))
     if not isinstance(grouped, bool):
         raise TypeError(f"grouped must be True or False, not {type(grouped).__name__}")
-    settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
-    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, *settings, grouped=grouped)
+    settings = _check_settings(r, w, pr, pw, expiry_ms, conflict, sloppy)
+    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "create", consistency, grouped=grouped, **settings)
     if exist_ok:
         return _create_unless_exists(self, request, self._within_ms(deadline_ms))
     return _change(request, self._within_ms(deadline_ms))
@@ -107,6 +112,7 @@ def set_bucket(
     pw: int | None = None,
     expiry_ms: Duration | None = None,
     conflict: str | None = None,
+    sloppy: bool | None = None,
     deadline_ms: Duration | None = None,
 ) -> StepsTo[BucketInfo]:
     """Change the settings of a bucket on all nodes. An omitted setting keeps its value.
@@ -125,8 +131,8 @@ def set_bucket(
     Example:
         client.set_bucket("sessions", expiry_ms=3_600_000)
     """
-    settings = _check_settings(r, w, pr, pw, expiry_ms, conflict)
-    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "set", "eventual", *settings)
+    settings = _check_settings(r, w, pr, pw, expiry_ms, conflict, sloppy)
+    request = ChangeBucket(UNSENT, "", 0, check_bucket(name), "set", **settings)
     return _change_current_revision(self._driver(), request, self._within_ms(deadline_ms))
 
 
@@ -218,6 +224,11 @@ def _change(request: ChangeBucket, deadline_ms: int) -> Steps:
     if isinstance(outcome, Refused) and outcome.cause is RefusalCause.NOT_EMPTY:
         yield from _refuse_if_only_tombstones(request.bucket, deadline_ms)
     changed = answer_of(outcome, BucketChanged)
+    if request.sloppy not in (None, changed.bucket.settings.sloppy):
+        raise errors.Refused(
+            f"bucket {request.bucket!r} has every setting except sloppy, because the node that handled the request "
+            "runs 0.12: finish the upgrade, and then change it with zdynamo bucket set"
+        )
     address = call.link.address if call.link else ""
     yield Call(DescribeCluster(UNSENT, ""), only_at=address, read=raw_outcome, deadline_ms=call.timeout_ms)
     return _describe(changed.bucket, created=changed.created)
@@ -242,12 +253,21 @@ def _describe(bucket: ClusterBucket, *, created: bool = False) -> BucketInfo:
 
 
 def _check_settings(
-    r: int | None, w: int | None, pr: int | None, pw: int | None, expiry_ms: Duration | None, conflict: str | None
-) -> tuple[int | None, int | None, int | None, int | None, int | None, str | None]:
+    r: int | None,
+    w: int | None,
+    pr: int | None,
+    pw: int | None,
+    expiry_ms: Duration | None,
+    conflict: str | None,
+    sloppy: bool | None,
+) -> dict[str, Any]:
     quorums = {"r": r, "w": w, "pr": pr, "pw": pw}
-    r, w, pr, pw = (None if copies is None else check_copies(name, copies) for name, copies in quorums.items())
+    given = {name: check_copies(name, copies) for name, copies in quorums.items() if copies is not None}
     if conflict is not None:
         if not isinstance(conflict, str):
             raise TypeError(f'conflict must be a str such as "lww", not {type(conflict).__name__}')
         conflict = check_text("conflict mode", conflict)
-    return r, w, pr, pw, None if expiry_ms is None else check_ttl(expiry_ms, name="expiry_ms"), conflict
+    if not isinstance(sloppy, bool | None):
+        raise TypeError(f"sloppy must be True, False or None, not {type(sloppy).__name__}")
+    expiry_ms = None if expiry_ms is None else check_ttl(expiry_ms, name="expiry_ms")
+    return {**given, "expiry_ms": expiry_ms, "conflict": conflict, "sloppy": sloppy}
