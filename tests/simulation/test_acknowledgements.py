@@ -3,6 +3,7 @@
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 from support.records import merged
 
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS
@@ -13,6 +14,7 @@ from zdynamo.protocol.client import Done
 from zdynamo.simulation.checks.acknowledgements import CommitLog
 from zdynamo.simulation.checks.history import History, Operation
 from zdynamo.simulation.disk import SimulatedStore
+from zdynamo.testkit import simulate
 
 
 def operation(kind, at_ms, **fields):
@@ -96,16 +98,20 @@ def test_an_fsync_covers_only_the_earlier_of_two_commits_in_one_millisecond():
     assert durable == [b"before the fsync"]
 
 
-def test_a_put_counts_as_stored_if_its_own_commit_has_already_reaped_it():
+@pytest.mark.parametrize(("is_dead", "violations"), [(True, [0, 1]), (False, [1, 1])], ids=["reaped", "discarded"])
+def test_a_put_that_its_own_commit_deletes_counts_as_stored_only_if_the_record_is_dead(is_dead, violations):
     log = CommitLog()
-    store = watched_store(log, "a", "interval")
+    store = simulate(nodes=1, n=1).simulation.disks["a"].store
+    log.watch_fsyncs("a", store)
     key = storage_key(b"b", b"k", 16, grouped=())
-    stored = bytes(BIRTH_BYTES) + encode_record(merged(Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r")))
+    put = Sibling((1, 1, 1), 0, 0, False, "", b"v", b"r")
+    stored = bytes(BIRTH_BYTES) + encode_record(merged(replace(put, expires_ms=1) if is_dead else put))
     log.on_replaced(key, stored)  # As when a delete replaces the put before the commit.
 
     store.put(key, stored)
     store.delete(key)
     store.write_staged()
+    store.sync()
     log.on_answer(Done(b"r", b""))
 
-    assert [count_violations(log, w=w) for w in (1, 2)] == [0, 1]
+    assert [count_violations(log, w=w) for w in (1, 2)] == violations

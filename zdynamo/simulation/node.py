@@ -28,6 +28,8 @@ from zdynamo.core.membership.events import (
 from zdynamo.core.membership.membership import Membership
 from zdynamo.core.node import Node
 from zdynamo.core.peer_links import PeerLinks
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.record import decode_record
 from zdynamo.core.settings import MembershipTiming, NodeLimits
 from zdynamo.core.timers import NEVER
 from zdynamo.core.turn import Incoming, Outgoing, Turn
@@ -94,6 +96,7 @@ def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
         place=disk.store.place,
         buckets=world.buckets_of(name),
     )
+    disk.store.is_dead = lambda key, stored: node.replica.is_dead(key, decode_record(stored[BIRTH_BYTES:]))
     disk.store.commit()
     return node
 
