@@ -76,6 +76,7 @@ def test_a_copy_learns_of_the_departures_from_a_member_table(copied, departed):
 
 
 def test_a_copy_hears_a_rumor_of_the_removal_before_any_member_table():
+    """A node of the previous release relays a removal, with its layout and all members."""
     sim, copy = grown_with_copy("a")
     delete_and_reap(sim)
     with_two_intact_owners = [key for key in KEYS if "a" in sim.owners(key) and "b" not in sim.owners(key)]
@@ -85,18 +86,14 @@ def test_a_copy_hears_a_rumor_of_the_removal_before_any_member_table():
     for name in "cde":
         sim.cut("a", name, one_way=True)
     sim.wait_until_down("b", seen_by="cde")
-    rumored = []
-
-    def record_rumor(_sender, target, message):
-        if target == "a" and isinstance(message, Rumor):
-            rumored.extend(record.status for record in message.members)
-
-    sim.simulation.on_send = record_rumor
     removal = ChangeMember(bytes(16), "", sim.simulation.disks["b"].kept.node, "remove", force=True)
     sim.simulation.request("c", removal, lambda _: None)
     sim.simulation.lose_disk("b")
+    sim.run_until(lambda: "b" not in sim.members("c"))
+    saved = sim.simulation.disks["c"].kept
+    sim.simulation.nodes["a"].on_gossip("c", Rumor(saved.cluster, saved.node, saved.records, saved.layout))
     sim.run(500)
 
-    assert "removed" in rumored
+    assert "b" not in sim.members("a")
     assert with_two_intact_owners
     assert revived_keys(sim, with_two_intact_owners) == []

@@ -7,7 +7,7 @@ from support.scenarios import request_id, send_request
 from zdynamo.admin.rebalance import current_rebalance
 from zdynamo.admin.snapshot import ClusterSnapshot
 from zdynamo.protocol.client import DescribeNode
-from zdynamo.protocol.layouts import LayoutAccept
+from zdynamo.protocol.layouts import LayoutAccept, LayoutPrepare
 from zdynamo.testkit import simulate
 
 
@@ -112,7 +112,7 @@ def test_the_status_names_the_member_that_layout_changes_wait_for():
 
     notices = [notice for notice in snapshot.notices(snapshot.members) if "layout changes wait for d," in notice]
 
-    assert len(notices) == 1 and "zdynamo remove" in notices[0] and notices[0].endswith("(reported by a, b)")
+    assert len(notices) == 1 and notices[0].endswith("start, replace or remove d (reported by a, b)")
     assert [(each.name, each.state) for each in current_rebalance(snapshot).waits_for] == [("d", "down")]
     assert sim.client().put("k", "v")
 
@@ -130,7 +130,8 @@ def test_the_status_names_a_live_member_that_cannot_save_its_promise():
     store.disk_space = "enough"
     sim.run(3_000)
 
-    assert any(notice.startswith("layout changes wait for c,") for notice in while_full)
+    [notice] = [notice for notice in while_full if notice.startswith("layout changes wait for c,")]
+    assert "disk space" in notice and "remove" not in notice
     assert "rebalance.awaits_members" not in describe(sim, "a").counters
 
 
@@ -169,3 +170,42 @@ def test_a_cluster_whose_nodes_were_all_moved_changes_its_layout_after_one_of_th
     sim.run_until(lambda: layout_of(sim, "a").step == "rest" and len(layout_of(sim, "a").voters) == 4)
 
     assert sim.client().put("k", "v")
+
+
+def test_the_status_does_not_advise_removing_a_member_that_others_reach():
+    sim = simulate(nodes=3, partitions=4)
+    sim.stop("a")
+    sim.simulation.disks["a"] = sim.simulation.disks["a"].copy()
+    sim.cut("a", "c")
+    sim.start("a")
+
+    sim.run_until(lambda: sim.state("a", "c") == "unreachable")
+
+    [notice] = [notice for notice in describe(sim, "a").notices if notice.startswith("layout changes wait for c,")]
+    assert notice.endswith(": repair the network to c")
+
+
+@pytest.mark.parametrize(("nodes", "sync_ms"), [(4, 2), pytest.param(12, 20, marks=pytest.mark.slow)])
+def test_a_moved_cluster_waits_quietly_for_its_last_node_and_then_changes_its_layout(nodes, sync_ms):
+    sim = simulate(nodes=nodes, partitions=8)
+    sim.simulation.tick_ms, sim.simulation.draw_sync_ms = 250, lambda: sync_ms
+    *early, last = sim.names
+    for name in sim.names:
+        sim.stop(name)
+        sim.simulation.disks[name] = sim.simulation.disks[name].copy()
+    for name in early:
+        sim.start(name)
+    sim.run(3_000)
+    ballots = []
+    sim.simulation.on_send = lambda _, __, sent: isinstance(sent, LayoutPrepare) and ballots.append(sent.ballot)
+    sim.run(20_000)
+    assert len(set(ballots)) == len(early)
+
+    sim.start(last)
+    started_ms = sim.time_ms
+    sim.run_until(
+        lambda: not any(node.view is None or node.view.is_recalling for node in sim.simulation.nodes.values())
+    )
+    sim.client().create_bucket("new", conflict="lww")
+
+    assert sim.time_ms - started_ms < 5_000

@@ -6,7 +6,7 @@ After a loss, the cluster merges every older copy instead of discarding it, whic
 import pytest
 from msgspec.structs import replace
 
-from zdynamo.protocol.client import ChangeMember
+from zdynamo.protocol.client import ChangeBucket, ChangeMember
 from zdynamo.protocol.gossip import Rumor
 from zdynamo.protocol.peer import Table
 from zdynamo.testkit import simulate
@@ -58,7 +58,7 @@ def events_of(sim, name, *, since_ms):
     return [event.name for at_ms, node, event in sim.simulation.notes if node == name and at_ms >= since_ms]
 
 
-@pytest.mark.parametrize("source", ["table", "rumor"])
+@pytest.mark.parametrize("source", ["owner", "other member"])
 def test_an_old_copy_learns_of_the_new_owners_together_with_the_removal_of_the_old_ones(source):
     sim = cluster_with_waiting_node()
     copy_of_a = sim.simulation.disks["a"].copy()
@@ -72,7 +72,7 @@ def test_an_old_copy_learns_of_the_new_owners_together_with_the_removal_of_the_o
     started_ms = sim.time_ms
 
     start_copy(sim, "a", copy_of_a, seeds="bc")
-    if source == "rumor":  # f has missed the removals too, and relays them.
+    if source == "other member":  # f has missed the removals too, and passes them on.
         sim.split("af", "de")
         sim.start("f")
         sim.run_until(lambda: sim.state("a", "f") == sim.state("f", "a") == "alive")
@@ -98,20 +98,16 @@ def test_an_old_copy_learns_of_the_new_members_together_with_the_layout_in_a_rum
         sim.join(name)
     sim.wait_until_ready()
     assert any(set(sim.owners(str(key))) == set("ade") for key in range(100))
-    sim.simulation.without_auto_join.add("f")
-    sim.join("f")
-    sim.run_until(lambda: sim.state("b", "f") == "alive")
-    sim.kill("f")
     for name in "bcde":  # a hears their gossip, but cannot request a table.
         sim.cut("a", name, one_way=True)
     started_ms = sim.time_ms
     start_copy(sim, "a", copy_of_a, seeds="bc")
-    sim.wait_until_down("f", seen_by="b")
+    sim.run(1_000)
     node = sim.simulation.nodes["a"]
     assert node.view.layout != sim.simulation.newest_layout
 
-    removal = ChangeMember(bytes(16), "", sim.simulation.disks["f"].kept.node, "remove")
-    sim.simulation.request("b", removal, lambda _: None)
+    creation = ChangeBucket(bytes(16), "", 2_000, "carts", "create", conflict="lww")
+    sim.simulation.request("b", creation, lambda _: None)
     sim.run(500)
 
     assert node.view.layout == sim.simulation.newest_layout
@@ -135,3 +131,24 @@ def test_every_layout_is_sent_with_the_records_of_its_members():
     assert {type(message) for message in with_layout} == {Rumor, Table}
     for message in with_layout:
         assert set(message.layout.member_ids) <= {record.id for record in message.members}
+
+
+def test_every_member_learns_of_a_removal_that_its_origin_has_sent_to_only_one():
+    sim = simulate(nodes=5, partitions=4)
+    sim.kill("e")
+    sim.wait_until_down("e")
+    for name in "cd":
+        sim.cut("a", name)
+    sent = []
+    sim.simulation.on_send = lambda _sender, _target, message: sent.append(message)
+    sim.simulation.tick_ms = 1
+
+    removal = ChangeMember(bytes(16), "", sim.simulation.disks["e"].kept.node, "remove")
+    sim.simulation.request("a", removal, lambda _: None)
+    sim.run_until(lambda: "e" not in sim.members("b"))
+    sim.kill("a")
+    sim.run(500)
+
+    assert ["e" in sim.members(name) for name in "cd"] == [False, False]
+    rumored = [record for message in sent if isinstance(message, Rumor) for record in message.members]
+    assert "removed" not in {record.status for record in rumored}

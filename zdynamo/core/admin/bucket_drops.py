@@ -218,8 +218,8 @@ def _collected(placement: Placement) -> list[str]:
 
 
 def _shared_obstacle(placement: Placement) -> str:
-    if down := placement.names_to_start(placement.layout_members):
-        return f"every member must remove its records: start or remove {down}"
+    if remedy := placement.remedy_for(placement.layout_members):
+        return f"every member must remove its records: {remedy}"
     return "" if placement.step == "rest" else "partitions are being rebalanced"
 
 

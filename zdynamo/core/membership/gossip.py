@@ -74,14 +74,12 @@ class Gossiper:
         """Broadcast changed records, and the layout `decided` if this node has just decided it.
 
         Layouts are large, so receivers do not relay them. A node that misses one notices the digest in later
-        heartbeats. A removal is the exception: a recovering node stops waiting for a removed owner, so it must also
-        learn of that owner's successors.
+        heartbeats. Removals travel only in tables, which include the layout: a recovering node stops waiting for a
+        removed owner, so it must also learn of that owner's successors. Likewise, a layout needs its members' records.
         """
         cluster = self._cluster
-        has_removal = any(record.status == "removed" for record in updates)
-        layout = cluster.layout if has_removal else decided
-        records = cluster.records_with_layout(updates) if layout else tuple(updates)
-        return [Publish(Rumor(cluster.id, cluster.me.id, records, layout))] if records else []
+        records = cluster.table.members if decided else tuple(each for each in updates if each.status != "removed")
+        return [Publish(Rumor(cluster.id, cluster.me.id, records, decided))] if records else []
 
     def exchange(self, member: NodeId, now_ms: int) -> list[Send]:
         """Send this node's table to a member and request its table, at most once per `EXCHANGE_GAP_MIN_MS`."""

@@ -90,8 +90,8 @@ class Backlog(Service):
 
 def _diagnose(delay: Delay, placement: Placement) -> tuple[Cause, str]:
     """Return the cause of a delay, and its description with the remedy."""
-    if down := placement.names_to_start(placement.layout_members):
-        return "member_down", f"it needs every member (start, replace or remove {down})"
+    if remedy := placement.remedy_for(placement.layout_members):
+        return "member_down", f"it needs every member ({remedy})"
     if delay.reason:
         return "blocked", f"{delay.reason} (if this persists, check the members' notices, disks and clocks)"
     return "load", "it yields to client requests (wait, or raise limits.background_bytes_per_s)"
