@@ -42,7 +42,7 @@ def test_the_commented_values_are_the_defaults(tmp_path: Path) -> None:
     path.write_text(re.sub(r"^#(?=\S)", "", (ROOT / "configs" / "zdynamo.toml").read_text(), flags=re.MULTILINE))
 
     assert tomllib.loads(path.read_text())["storage"]["durability"] == "always"
-    assert load(path, {}, {}) == Config(buckets={"notes": BucketSettings()})
+    assert load(path, {}, {}) == Config(buckets={"notes": BucketSettings(sloppy=Config().quorum.sloppy)})
 
 
 def test_the_example_buckets_in_the_reference_are_valid(tmp_path: Path) -> None:

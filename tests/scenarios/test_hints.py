@@ -1,7 +1,7 @@
 """Sloppy quorums and hinted handoff on simulated clusters (paper 4.6)."""
 
 import pytest
-from support.scenarios import BUCKET, cluster, get, owners, put, request_id, send_request, stored_values, values
+from support.scenarios import BUCKET, SLOPPY, cluster, get, owners, put, request_id, send_request, stored_values, values
 
 from zdynamo.protocol.client import Done, Found, Get, OutcomeUnknown, Put, QuorumNotMet
 from zdynamo.simulation.simulator import Simulation
@@ -10,7 +10,7 @@ FIVE = ("a", "b", "c", "d", "e")
 
 
 def five(seed: int = 1) -> Simulation:
-    return cluster(seed, FIVE)
+    return cluster(seed, FIVE, limits=SLOPPY)
 
 
 def take_down(simulation: Simulation, *names: str) -> None:
@@ -54,7 +54,7 @@ def test_with_two_of_three_owners_down_writes_are_accepted_read_and_handed_off(s
 
 
 def test_a_coordinator_that_is_the_only_fallback_counts_towards_a_read() -> None:
-    simulation = cluster(names=FIVE[:4])
+    simulation = cluster(names=FIVE[:4], limits=SLOPPY)
     here, *gone = owners(simulation, b"k")
     (fallback,) = {*FIVE[:4]} - {here, *gone}
     put(simulation, here, b"k", b"v", w=3)
@@ -151,7 +151,7 @@ def test_an_unresponsive_owner_costs_one_replica_timeout() -> None:
 
 def test_an_owner_and_its_hint_count_as_one_replica() -> None:
     """One owner responds after a fallback has replaced it. Another never responds."""
-    simulation = cluster(1, FIVE[:4])
+    simulation = cluster(1, FIVE[:4], limits=SLOPPY)
     put(simulation, "a", b"before", b"other")
     here, late, silent = owners(simulation, b"k")
     (other,) = {*FIVE[:4]} - {here, late, silent}

@@ -100,7 +100,7 @@ def test_a_bucket_that_changes_to_lww_is_reaped_without_a_restart() -> None:
 
 
 def lww_cluster(nodes=3):
-    return simulate(nodes=nodes, partitions=4, buckets={BUCKET: {"conflict": "lww"}})
+    return simulate(nodes=nodes, partitions=4, buckets={BUCKET: {"conflict": "lww", "sloppy": True}})
 
 
 @pytest.mark.parametrize("has_tombstone", [False, pytest.param(True, marks=pytest.mark.slow)])

@@ -21,7 +21,7 @@ class Scene:
     def __init__(self, conflict="siblings", nodes=5, **options):
         self.cluster = simulate(nodes=nodes, partitions=4, **options)
         self.db = self.cluster.client()
-        self.db.create_bucket("b", conflict=conflict)
+        self.db.create_bucket("b", conflict=conflict, sloppy=True)
         self.cluster.wait_until_ready()
         self.owners = self.cluster.owners("k", bucket="b")
         self.fallbacks = [name for name in self.cluster.names if name not in self.owners]

@@ -44,8 +44,8 @@ def begin_move(cluster, name):
 
 
 @pytest.mark.parametrize("fault", ["kill", "pause"])
-@pytest.mark.zdynamo(nodes=3, partitions=4)
-def test_a_get_succeeds_with_one_owner_and_a_node_that_receives_the_key(zdynamo_simulation, fault):
+@pytest.mark.zdynamo(nodes=3, partitions=4, sloppy=True)
+def test_a_sloppy_get_succeeds_with_one_owner_and_a_node_that_receives_the_key(zdynamo_simulation, fault):
     cluster = zdynamo_simulation
     begin_move(cluster, "d")
     assert any(cluster.simulation.views[0].layout.others)

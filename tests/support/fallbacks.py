@@ -14,7 +14,7 @@ from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import ReplayHint, StoreHint, StoreReplica
 from zdynamo.storage.memory import MemoryStore
 
-LIMITS = NodeLimits(replica_timeout_ms=100)
+LIMITS = NodeLimits(replica_timeout_ms=100, sloppy=True)
 
 
 class NodeOfFive(LoneNode):

@@ -5,6 +5,7 @@ from random import Random
 
 from zdynamo.core.records.record import Record, decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
+from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, storage_key
 from zdynamo.protocol.client import ClientAnswer, ClientRequest, Delete, Done, Found, Get, Put
 from zdynamo.simulation.checks import cluster_invariants
@@ -13,6 +14,7 @@ from zdynamo.simulation.simulator import Simulation
 NAMES = ("a", "b", "c")
 BUCKET = "default"
 DEADLINE_MS = 2_000
+SLOPPY = NodeLimits(sloppy=True)
 
 _requests = count(1)
 

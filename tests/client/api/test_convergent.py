@@ -90,7 +90,7 @@ def test_a_counter_keeps_its_first_ttl_when_a_partitioned_owner_creates_it_again
     assert list(db.keys(bucket="counter")) == [b"permanent"]
 
 
-@pytest.mark.zdynamo(nodes=5, buckets=BUCKETS)
+@pytest.mark.zdynamo(nodes=5, buckets=BUCKETS, sloppy=True)
 def test_a_side_without_owners_accepts_updates_that_merge_afterwards(zdynamo_simulation: SimulatedCluster) -> None:
     cluster = zdynamo_simulation
     owners = cluster.owners("k", bucket="set")

@@ -14,7 +14,7 @@ from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused, StoreReplica
 from zdynamo.protocol.refusals import RefusalCause
 
-RULES = Bucket("default", 2, 2)
+RULES = Bucket("default", 2, 2, sloppy=False)
 VALUE = Sibling((7, 1, 3), WALL_MS << 16 | 5, WALL_MS + 10, False, "text", b"secret", request_id(8))
 TOMBSTONE = Sibling((8, 1, 2), (WALL_MS - 1) << 16, 0, True, "", b"", request_id(9))
 BOTH = Record(VersionVector(((7, 1, 3), (8, 1, 2)), ((9, 1, 5),)), (VALUE, TOMBSTONE))
@@ -141,8 +141,8 @@ def test_explain_reports_the_effective_bucket_settings() -> None:
     ruled = explained(node.submit(explain(bucket="sessions")))
     other = explained(node.submit(explain(bucket="others")))
 
-    assert ruled.bucket == Bucket("sessions", 3, 2, 3, 0, 5, "lww")
-    assert other.bucket == Bucket("others", 2, 2)
+    assert ruled.bucket == Bucket("sessions", 3, 2, 3, 0, 5, "lww", sloppy=False)
+    assert other.bucket == Bucket("others", 2, 2, sloppy=False)
 
 
 def test_down_and_unresponsive_owners_are_unreachable() -> None:

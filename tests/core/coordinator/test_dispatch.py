@@ -155,7 +155,7 @@ def test_an_unanswered_put_has_an_unknown_outcome_at_its_deadline() -> None:
 
     effects = [effect for _ in range(60) for effect in after(node, 100)]
 
-    assert responses(effects) == [OutcomeUnknown(request_id(1), 2, 0)]
+    assert [(type(each), each.needed, each.got) for each in responses(effects)] == [(OutcomeUnknown, 2, 0)]
     assert node.node.idle
 
 
@@ -303,7 +303,7 @@ def test_a_replica_that_refuses_counts_as_missing() -> None:
 
     lost = node.step(PeerUnreachable("b"))
 
-    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1, "down: c; not responding: b")]
     assert message.request  # type: ignore[attr-defined]
 
 

@@ -7,6 +7,7 @@ from support.records import merged, sibling
 from zdynamo.core.events import Tick
 from zdynamo.core.records.record import encode_record
 from zdynamo.core.replica.recovery_causes import RecoveryCause
+from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Found, QuorumNotMet
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, StoreReplica
 
@@ -78,13 +79,13 @@ def test_an_owner_with_a_quarantined_copy_does_not_report_that_it_is_comparing()
     assert (fetched.settled, fetched.comparing) == (False, False)
 
 
-def test_a_recovering_owner_counts_if_another_response_has_the_key() -> None:
-    node = LoneNode(view(took_over=True, down="c"))
-
+@pytest.mark.parametrize(("sloppy", "outcome"), [(True, Found), (False, QuorumNotMet)])
+def test_a_recovering_owner_counts_beside_a_response_with_the_key_only_if_quorums_are_sloppy(sloppy, outcome) -> None:
+    node = LoneNode(view(took_over=True, down="c"), limits=NodeLimits(sloppy=sloppy))
     begun = node.submit(get())
     done = node.receive("b", ReplicaFetched(fetch_of(begun), True, 0, record_of(b"v")))
 
-    assert isinstance(responses(done)[0], Found)
+    assert [type(response) for response in responses(begun + done)] == [outcome]
 
 
 def test_a_recovering_owner_does_not_count_while_another_owner_is_pending() -> None:
@@ -141,7 +142,7 @@ def test_a_read_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert responses(late) == [QuorumNotMet(request_id(1), needed=2, got=1)]
+    assert responses(late) == [QuorumNotMet(request_id(1), needed=2, got=1, reason="not responding: b, c")]
 
 
 def test_a_garbled_record_of_a_replica_counts_as_no_answer() -> None:

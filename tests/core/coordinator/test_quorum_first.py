@@ -116,7 +116,7 @@ def test_recovering_owners_are_queried_if_the_quorum_needs_them() -> None:
 
 
 def test_the_third_owner_is_queried_before_a_fallback() -> None:
-    node = NodeOfFive(limits=BUSY)
+    node = NodeOfFive(limits=NodeLimits(full_reads_per_s=0, sloppy=True))
     ((peer, _),) = queries(node.submit(get(1, node.name)))
 
     ((second, _),) = queries(node.step(PeerUnreachable(peer)))

@@ -12,7 +12,6 @@ from zdynamo.core.events import Effect, PeerUnreachable
 from zdynamo.core.peers.timeouts import FALLBACK_BURST, TIMEOUTS_MAX
 from zdynamo.core.records.record import decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
-from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Delete, Done, Found, QuorumNotMet
 from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, ReplicaRefused, StoreReplica
@@ -333,7 +332,7 @@ def _fields(message: object) -> dict[str, object]:
 
 
 def test_a_delete_with_a_context_needs_no_owner() -> None:
-    node = NodeOfFive(owning=False, down=3, limits=NodeLimits(w=1))
+    node = NodeOfFive(owning=False, down=3, limits=replace(LIMITS, w=1))
     (done,) = responses(node.submit(put(1, node.name)))
     assert isinstance(done, Done)
 

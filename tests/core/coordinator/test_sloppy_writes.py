@@ -116,7 +116,7 @@ def test_a_disconnected_owner_is_replaced_until_it_responds() -> None:
 
 
 def test_a_backlogged_owner_is_skipped_without_a_fallback() -> None:
-    node = NodeOfFive(limits=NodeLimits(peer_bytes_max=100))
+    node = NodeOfFive(limits=replace(LIMITS, peer_bytes_max=100))
     slow, other = node.others
     begun = node.submit(put(1, node.name))
     node.receive(other, ReplicaStored(request_number(begun)))
@@ -128,7 +128,7 @@ def test_a_backlogged_owner_is_skipped_without_a_fallback() -> None:
 
 
 def test_if_all_peers_are_backlogged_the_write_is_overloaded_and_not_stored() -> None:
-    node = NodeOfFive(limits=NodeLimits(peer_bytes_max=100))
+    node = NodeOfFive(limits=replace(LIMITS, peer_bytes_max=100))
     node.submit(put(1, node.name))
 
     behind = node.submit(put(2, node.name))
@@ -557,7 +557,7 @@ def test_without_reachable_owners_a_fallback_coordinates_and_stores_hints() -> N
 
 
 def test_a_fallback_without_hint_capacity_rejects_a_write() -> None:
-    node = NodeOfFive(owning=False, down=3, limits=NodeLimits(hint_count_max=0))
+    node = NodeOfFive(owning=False, down=3, limits=replace(LIMITS, hint_count_max=0))
 
     begun = node.submit(put(1, node.name))
 
@@ -567,7 +567,7 @@ def test_a_fallback_without_hint_capacity_rejects_a_write() -> None:
 
 
 def test_a_fallback_at_its_hint_limit_coordinates_again_after_it_has_delivered_its_hints() -> None:
-    node = NodeOfFive(owning=False, down=3, limits=NodeLimits(hint_count_max=1))
+    node = NodeOfFive(owning=False, down=3, limits=replace(LIMITS, hint_count_max=1))
     node.store_hint(*node.others, key=node.more_keys(1)[0])
 
     (refused,) = responses(node.submit(put(1, node.name, w=1)))

@@ -208,7 +208,7 @@ def test_fallbacks_count_toward_w_but_not_pw() -> None:
 
 
 def test_a_read_with_pr_asks_owners_only() -> None:
-    node = fallback(down=PEERS[0])
+    node = fallback(down=PEERS[0], sloppy=True)
     node.receive(PEERS[1], StoreReplica(1, 1000, 1, 0, OWN_KEY, VALUE))
     strict = node.submit(get(1, OWN_NAME, r=2, pr=2))
     sloppy = node.submit(get(2, OWN_NAME, r=2))

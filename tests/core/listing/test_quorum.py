@@ -573,7 +573,7 @@ def test_owners_that_go_down_while_differing_keys_are_read_end_the_list_once() -
         for _, message in sent(asked, FetchReplica)
     ]
 
-    assert responses(ended) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(ended) == [QuorumNotMet(request_id(1), 2, 1, "down: c, b")]
     assert late == [[]] * 6
     assert node.busy == {}
 
