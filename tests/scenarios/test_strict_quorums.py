@@ -104,7 +104,7 @@ def test_a_fallback_stores_the_hint_of_a_strict_write():
     five.cluster.run(100)
     for owner in five.owners[:2]:
         five.cluster.kill(owner)
-    five.cluster.restart(five.owners[2])
+    five.cluster.start(five.owners[2])
     five.cluster.run(DETECTED_MS)
 
     assert five.cluster.client(via=five.owners[2]).get("k", bucket="b", r=1, pr=1).value == "new"

@@ -303,7 +303,7 @@ def test_a_replica_that_refuses_counts_as_missing() -> None:
 
     lost = node.step(PeerUnreachable("b"))
 
-    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1, "down: c; not responding: b")]
+    assert responses(lost) == [OutcomeUnknown(request_id(1), 2, 1, "down: c; unavailable: b")]
     assert message.request  # type: ignore[attr-defined]
 
 

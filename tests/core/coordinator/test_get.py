@@ -142,7 +142,7 @@ def test_a_read_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert responses(late) == [QuorumNotMet(request_id(1), needed=2, got=1, reason="not responding: b, c")]
+    assert responses(late) == [QuorumNotMet(request_id(1), needed=2, got=1, reason="unavailable: b, c")]
 
 
 def test_a_garbled_record_of_a_replica_counts_as_no_answer() -> None:

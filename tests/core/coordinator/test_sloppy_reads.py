@@ -157,7 +157,7 @@ def test_fallbacks_without_the_key_do_not_make_it_absent() -> None:
 
     effects = [node.told(fallback, settled=False) for fallback in node.fallbacks]
 
-    reason = "2 replicas are fallbacks or recovering, and may lack the key: see zdynamo status"
+    reason = "down: b, c; 2 replicas are fallbacks or recovering, and may lack the key: see zdynamo status"
     assert [responses(each) for each in effects] == [[], [QuorumNotMet(request_id(1), 2, 1, reason)]]
 
 

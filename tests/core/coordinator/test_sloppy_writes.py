@@ -357,7 +357,7 @@ def test_without_fallbacks_the_coordinator_stores_a_hint_that_does_not_count() -
     for fallback in node.fallbacks:
         effects = node.receive(fallback, ReplicaRefused(request_number(begun), "limit"))
 
-    assert responses(effects) == [OutcomeUnknown(request_id(1), 3, 1)]
+    assert responses(effects) == [OutcomeUnknown(request_id(1), 3, 1, "down: c")]
     assert list(node.hint_backlog) == [node.others[1]]
 
 
@@ -490,7 +490,7 @@ def test_a_rewritten_put_does_not_wait_for_responses_to_its_first_write() -> Non
 
     lost = [responses(node.step(PeerUnreachable(peer))) for peer in "bcd"]
 
-    assert lost == [[], [], [OutcomeUnknown(request_id(1), needed=3, got=1)]]
+    assert lost == [[], [], [OutcomeUnknown(request_id(1), needed=3, got=1, reason="unavailable: d, b, c")]]
 
 
 def test_the_fallback_of_one_owner_does_not_compensate_for_the_exit_of_another() -> None:
@@ -532,7 +532,7 @@ def test_a_strict_write_fails_once_too_few_owners_remain_despite_fallbacks() -> 
     second = node.receive(node.others[1], ReplicaRefused(number, "disk"))
 
     assert responses(first) == []
-    assert responses(second) == [OutcomeUnknown(request_id(1), 2, 1)]
+    assert responses(second) == [OutcomeUnknown(request_id(1), 2, 1, "unavailable: b, c")]
 
 
 def test_a_fallback_cannot_coordinate_a_strict_write() -> None:

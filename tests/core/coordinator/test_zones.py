@@ -98,7 +98,7 @@ def test_a_deadline_does_not_turn_a_confined_write_into_a_success():
 
     (unknown,) = responses(a.after(TIMEOUT_MS // 2))
 
-    assert unknown == OutcomeUnknown(unknown.request, needed=2, got=1)
+    assert unknown == OutcomeUnknown(unknown.request, needed=2, got=1, reason="down: c; unavailable: b")
 
 
 @pytest.mark.parametrize("zones", ["xxyxxy", "xxxxxx"])
