@@ -2,7 +2,8 @@
 
 The phase begins with a converged cluster, and uses its own buckets. Clients in different places make occasional calls
 while the nodes notice the fault. After ten seconds, each client makes every kind of call. From the first moment of the
-fault, a call must succeed if its client reaches a node that reaches the quorum.
+fault, a call must succeed if its client reaches a node that reaches the quorum. Only sloppy quorums include fallbacks,
+but in every bucket, a put must leave a hint for an owner that is down.
 """
 
 from collections import Counter
@@ -51,6 +52,7 @@ EARLY_CALLS = (0, 3, 10)  # How many calls a client makes before that.
 TWO_FAULTS_RATIO = 0.3  # The share of faults that get a second, concurrent one.
 REPEAT_RATIO = 0.2  # The share of runs in which another fault follows, which meets clients that have adapted.
 ALONE = (SLOW_SYNC, POWER_CUT_ALL)  # These faults have their own checks, and are not combined with others.
+LONG_KILL = "long-kill"
 PREPARED_MS = 60_000
 CHANGE_DEADLINE_MS = 60_000  # That of `zdynamo bucket create`.
 CHANGE_SYNCS_MAX = 400  # A bucket or membership change must finish within the duration of this many fsyncs.
@@ -73,6 +75,7 @@ class AvailabilityPhase:
         self._optional = Scripts(simulation)
         self._restarting_until_ms = 0  # After a power cut of all machines.
         self._without_data: set[str] = set()  # These nodes have lost their disks, and count towards no quorum.
+        self._missed_puts: list[bytes] = []  # The keys of those that began while an owner was stopped.
         self._clients: dict[str, LocatedClient] = {}  # By description.
         self._operator = LocatedClient(simulation, random, tuple(sorted(simulation.disks)))
 
@@ -146,6 +149,7 @@ class AvailabilityPhase:
         after_ms = POWER_RETURNS_MS + RESTARTED_MS if kind == POWER_CUT_ALL else NOTICED_MS
         if kind == POWER_CUT_ALL:
             self._restarting_until_ms = simulation.time_ms + after_ms
+        self._missed_puts.clear()
         self._schedule_calls(after_ms)
         watch = self._probes.watch(history)
         simulation.at(simulation.time_ms + after_ms, self._call, watcher, self._clients[watcher], "watches", watch)
@@ -153,6 +157,9 @@ class AvailabilityPhase:
         has_passed = self._until([self._required.finished], PREPARED_MS)
         if has_passed and kind == SLOW_SYNC:
             has_passed = self._change_cluster(at_most_ms=CHANGE_SYNCS_MAX * sync_ms)
+        if has_passed and kind == LONG_KILL and len(ends) == 1:  # A second fault can lose a hint in transit.
+            self.counts["puts whose hints were checked"] += len(self._missed_puts)
+            has_passed = self._until([self._hints_stored], DEFAULT_DEADLINE_MS)
         for end in ends:
             end()
         return has_passed and not self.violations
@@ -195,6 +202,8 @@ class AvailabilityPhase:
             coordinators = []
         if coordinators:
             self.counts[f"available {kind}"] += 1
+            if kind == "puts" and not simulation.nodes.keys() >= set(owners):
+                self._missed_puts.append(probe.key)
             self.counts["available calls during recovery"] += any(cluster_invariants.settled(simulation))
         else:
             self.counts["calls without a quorum"] += 1
@@ -212,6 +221,12 @@ class AvailabilityPhase:
             if coordinators:
                 description = f"{what} failed although {', '.join(coordinators)} could serve it: {error}"
                 self.violations.append(Violation("availability", description, place))
+
+    def _hints_stored(self, simulation: Simulation) -> Iterator[Violation]:
+        hints = [each.node.replica.hints for each in simulation.nodes.values()]
+        for key in self._missed_puts:
+            if not any(each.targets_of(simulation.storage_key(PLAIN, key)) for each in hints):
+                yield Violation("hinted-handoff", f"no node has a hint for the put of {text(key)}", (PLAIN, key))
 
     def _change_cluster(self, at_most_ms: int) -> bool:
         """Return True if a join, a leave or a bucket change finishes, although every vote takes seconds."""

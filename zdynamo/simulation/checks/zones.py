@@ -1,8 +1,8 @@
-"""The invariant that no write is acknowledged within one zone while another zone responds in time.
+"""The invariant that no write is acknowledged within a zone that has too few owners for its quorum.
 
-The observer reads the messages that nodes send, and the disks. A replica *responds in time* if nothing impairs it, the
+A sloppy write is excused unless another zone *responds in time*, which a replica does if nothing impairs it, the
 coordinator or their link from the first message of the write until its acknowledgement. If each zone is one machine,
-no write may be acknowledged within one, whatever the faults.
+no write may be acknowledged within one, whatever the faults. The observer reads the messages and the disks.
 """
 
 from collections import Counter, defaultdict
@@ -121,7 +121,8 @@ class ZoneObserver:
     def _on_acknowledged(self, name: str, done: Done | Modified) -> None:
         request = done.request
         simulation, zone = self._simulation, self._simulation.zone_of(name)
-        if name in simulation.nodes and simulation.nodes[name].node.counters.get("writes.single_zone"):
+        node = simulation.nodes.get(name)
+        if simulation.limits.sloppy and node and node.node.counters.get("writes.single_zone"):
             self._faults.wrote_alone.add(zone)
         if (name, request) in self._first_touches:  # That attempt marks no record, so only its retry can be traced.
             self._first_touches.remove((name, request))
@@ -134,9 +135,14 @@ class ZoneObserver:
             self._coverage["writes acknowledged in two zones"] += 1
             return
         self._coverage["writes acknowledged in one zone"] += 1
-        if isinstance(done, Modified) or done.changed:
+        has_changed = isinstance(done, Modified) or done.changed
+        if has_changed:
             self._check_machines(name, replace(replication, dots=self._dots[request]))
         if replication.stored:
+            return
+        description = f"{name} acknowledged a write at {simulation.time_ms} ms that only zone {zone} had"
+        if not simulation.limits.sloppy and has_changed:
+            self.violations.append(Violation("two-zones", description, place_of(replication.key)))
             return
         since_ms = replication.began_ms - AFTERMATH_MS
         if any(max(fault.begin_ms, fault.end_ms) >= since_ms for fault in self._faults.log):  # [exemption: late-zone]
@@ -144,10 +150,7 @@ class ZoneObserver:
         ignored = replication.responsive & self._responsive(name)
         ignored = {each for each in ignored if self._refused_ms.get((each, name), since_ms) <= since_ms}
         if ignored := ignored & (replication.asked or ignored):
-            description = (
-                f"{name} acknowledged a write at {simulation.time_ms} ms that only zone {zone} had, "
-                f"although {', '.join(sorted(ignored))} could respond in time"
-            )
+            description += f", although {', '.join(sorted(ignored))} could respond in time"
             self.violations.append(Violation("two-zones", description, place_of(replication.key)))
 
     def _check_machines(self, name: str, replication: Replication) -> None:

@@ -39,7 +39,7 @@ FIRST_TTL_MS, RENEWED_TTL_MS = 1_200, 3_000
 
 
 def bucket_sections(limits: NodeLimits, *, is_strict: bool, grouped: bool) -> tuple[Section, ...]:
-    """Return the buckets of a run. If `is_strict`, the typed buckets require strict quorums."""
+    """Return the buckets of a run. If `is_strict`, the typed buckets set `pr` and `pw`."""
     pr, pw = (limits.r, limits.w) if is_strict else (0, 0)
     latest = Bucket(LATEST, conflict="lww")
     created = partial(ClusterBucket, state="creating", grouped=grouped)
@@ -65,10 +65,9 @@ class Session:
         self._deadlines_ms = (LONG_DEADLINE_MS,) if is_careful else DEADLINES_MS
         limits = simulation.limits
         buckets = (each.settings for each in simulation.buckets if isinstance(each, ClusterBucket))
-        self._has_strict_buckets = any(bucket.pw for bucket in buckets)
+        self._has_strict_buckets = not limits.sloppy or any(bucket.pw for bucket in buckets)
         self._is_strict = is_careful or random.random() < 0.5  # A delete has no such option.
-        self._pr = limits.r if self._is_strict else None
-        self._pw = limits.w if self._is_strict else None
+        self._pr, self._pw = (limits.r, limits.w) if self._is_strict and not self._has_strict_buckets else (None, None)
         self._actions: dict[Callable[[], Steps], int] = {
             self._increment: 12,
             self._increment_with_id: 6,

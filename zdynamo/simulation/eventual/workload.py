@@ -62,7 +62,7 @@ class WorkloadPlan(Struct, kw_only=True):
     known: int = 2  # Nodes that a client knows initially.
     bursts: int = 0  # The weight of bursts among the other actions, whose weights add up to 133.
     grouped: tuple[str, ...] = ()  # The grouped buckets, of which each client also reads ranges.
-    has_strict_bucket: bool = True  # If False, `STRICT` is an ordinary bucket, and only requests set `pr` and `pw`.
+    has_strict_bucket: bool = True  # If False, `STRICT` sets neither `pr` nor `pw`.
 
 
 class Workload:
@@ -356,7 +356,7 @@ class Session:
         return operation
 
     def _is_strict_bucket(self, bucket: str) -> bool:
-        return bucket == STRICT and self._workload.plan.has_strict_bucket
+        return not self._simulation.limits.sloppy or (bucket == STRICT and self._workload.plan.has_strict_bucket)
 
     def _register(self) -> Key:
         bucket = self._random.choice((OPEN, OPEN, STRICT, STRICT, LATEST, SHORT))

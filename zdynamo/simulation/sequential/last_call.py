@@ -62,9 +62,11 @@ class LastCallSession:
         """Make the calls on a key, and return the values that it may have after convergence."""
         random = self._random
         began_ms = self._simulation.time_ms
-        allowed: list[str | None] = [None]
-        is_exposed = False  # An attempt of an earlier call may still replace the next ones.
-        has_receipts = True  # All calls have succeeded on intersecting quorums, whose receipts stop such an attempt.
+        values: list[str | None] = [None]  # The initial state, and the result of each call that may have taken effect.
+        last = 0  # The index of the last acknowledged call.
+        unknown: list[int] = []  # The calls that may still take effect. [exemption: unknown-outcome]
+        retried: list[int] = []  # The calls of which a late attempt may arrive.
+        has_receipts = True  # All quorums intersect, so receipts stop such an attempt. [exemption: disjoint-quorums]
         contexts = [b""]
         for number in range(random.choice(CALLS_PER_KEY)):
             value = None if number and random.random() < DELETE_RATIO else f"v{number}"
@@ -73,16 +75,16 @@ class LastCallSession:
             called_ms = self._simulation.time_ms
             try:
                 contexts.append((yield from self._write(key, value, context or None, quorum)))
-                has_receipts &= quorum is None and self._had_majority(key, called_ms)
-                allowed = [*allowed, value] if is_exposed else [value]
-                is_exposed |= self._checker.may_have_late_attempt(key, began_ms)  # [exemption: disjoint-quorums]
+                last = len(values)
+                values.append(value)
+                retried += [last] * self._checker.may_have_late_attempt(key, began_ms)
             except RequestError as error:
-                if error.may_be_applied:  # [exemption: unknown-outcome]
-                    allowed.append(value)
-                    is_exposed = True
-                    has_receipts = False
+                if error.may_be_applied:
+                    unknown.append(len(values))
+                    values.append(value)
+            has_receipts &= quorum is None and self._had_majority(key, called_ms)
             yield Pause(clock_error_ms(self._simulation))
-        return allowed[-1:] if has_receipts else allowed
+        return values[min([last, *unknown, *([] if has_receipts else retried)]) :]
 
     def _had_majority(self, key: Key, since_ms: int) -> bool:
         return not self._checker.may_be_sloppy or self._checker.reach.has_majority(self._client.host, key, since_ms)

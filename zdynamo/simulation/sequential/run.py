@@ -1,11 +1,11 @@
 """A seeded run that checks calls that do not overlap, with production settings and routing.
 
-If the calls on a key do not overlap, all succeed, and their clients reach a connected majority of the key's owners,
-every read returns exactly the last write, however long any attempt is delayed. Without that majority, the last put
-or delete of an `lww` key still wins (`last_call.py`).
+If the calls on a key do not overlap and all succeed, every read returns exactly the last write, however long any
+attempt is delayed. In a sloppy bucket, the clients must also reach a connected majority of the key's owners. Without
+that majority, the last put or delete of an `lww` key still wins (`last_call.py`).
 
-Runs have 3 to 9 nodes and the default quorums. A few instead have `pr` = `pw` = 2, and clients whose requests
-non-owners must forward. Each connection delivers in order. A run has some of these faults:
+Runs have 3 to 9 nodes and the default R and W. A few have clients whose requests non-owners must forward, and their
+sloppy buckets then set `pr` = `pw` = 2. Each connection delivers in order. A run has some of these faults:
 
 - `pause` stops one node at a time for 30 to 900 ms, or starves all nodes of CPU. A resumed node reads its connections
   in any order.
@@ -56,7 +56,7 @@ OUTAGE_PACE = 0.4  # The same in a run with outages, which must outlast their de
 OUTAGES_RATIO = 0.6  # The share of runs with outages, if the plan also has delays.
 COMBINED_RATIO = 0.3  # The share of those that have pauses and stalls too.
 CONFINED_RATIO = 0.2  # The share of their limited clients to which partitions also apply.
-STRICT_RATIO = 0.3  # The share of the other runs above N nodes that set `pr` and `pw`, and have forwarded clients.
+FORWARDED_RATIO = 0.3  # The share of the other runs above N nodes that have forwarded clients.
 NODES = (3, 3, 3, 4, 5, 5, 5, 6, 7, 8, 9)
 CLIENTS = 3
 SESSIONS = 20
@@ -80,8 +80,8 @@ class SequentialRun(ProductionRun):
         self.simulation.partitions = enough_partitions(1, count, n=1)  # Each node can be a first owner.
         faults = _choose_faults(plan, self._random)
         self._has_outages = not faults.isdisjoint(OUTAGE_FAULTS)
-        self._is_strict = count > self.simulation.n and not self._has_outages and self._random.random() < STRICT_RATIO
-        self.simulation.buckets = _bucket_sections(owners=2 if self._is_strict else 0)
+        self._forwards = count > self.simulation.n and not self._has_outages and self._random.random() < FORWARDED_RATIO
+        self.simulation.buckets = _bucket_sections(owners=2 if self._forwards and plan.is_sloppy else 0)
         self.simulation.network.delay_ms = self._random.choice(MESSAGE_DELAYS_MS)
         self.simulation.on_send = self._on_send
         self._reach = Reach(self.simulation)
@@ -110,7 +110,8 @@ class SequentialRun(ProductionRun):
             return
         until_ms = simulation.time_ms + int(self.plan.seconds * 1_000 * (OUTAGE_PACE if self._has_outages else PACE))
         has_fallbacks = len(self._names) + self._outages.has_join > simulation.n
-        checker = Checker(Oracle(), self._recorder, self._reach, may_be_sloppy=has_fallbacks and not self._is_strict)
+        may_be_sloppy = self.plan.is_sloppy and has_fallbacks and not self._forwards
+        checker = Checker(Oracle(), self._recorder, self._reach, may_be_sloppy)
         clients = [self._connect(is_limited=number % 2 == 0) for number in range(CLIENTS)]
         count = OUTAGE_SESSIONS if self._has_outages else SESSIONS
         sidecars = [self._new_client(self._names, beside=name) for name in self._names]
@@ -136,10 +137,10 @@ class SequentialRun(ProductionRun):
     def _connect(self, *, is_limited: bool = False) -> VirtualDriver:
         """Create a client.
 
-        With strict quorums, a limited client reaches only two nodes, which forward the keys that they lack. With
+        In some runs, a limited client reaches only two nodes, which forward the keys that they lack. With
         outages, it may be confined to one node's side of each partition.
         """
-        is_forwarded = is_limited and self._is_strict
+        is_forwarded = is_limited and self._forwards
         is_confined = is_limited and self._has_outages and self._random.random() < CONFINED_RATIO
         beside = self._random.choice(self._names) if is_confined else ""
         reached = self._random.sample(self._names, 2) if is_forwarded else self._names
