@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from zdynamo.core.component import Component, Handlers
 from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.events import Effect, LogEvent, Send
@@ -74,7 +76,7 @@ class ReplicaHandlers(Component):
             if succeed(entry):
                 continue
             response = self._store_entry(sender, message.request + 1 + index, entry, effects)
-            if type(response) is not ReplicaStored or response.siblings:
+            if type(response) is not ReplicaStored or response.siblings or response.recovering:
                 apart.append(index)
                 effects.append(Send(sender, response))
         return [Send(sender, ReplicasAgreed(message.request, tuple(apart))), *effects]
@@ -148,7 +150,7 @@ class ReplicaHandlers(Component):
             self._counters["hints.refused"] += 1
             return ReplicaRefused(message.request, "limit" if known else "recovering")
         effects += self._on_peer_round(sender, partition.number, message.round)
-        response = self._replica.merge(message.request, key, message.record, message.round)
+        response = self._merge(message.request, message)
         if isinstance(response, ReplicaRefused):
             effects += self._report_refusal(sender, response)
         else:
@@ -167,9 +169,15 @@ class ReplicaHandlers(Component):
             return ReplicaRefused(request, "stale layout", layout=self._placement.layout)
         if entry.round > partition.round + 1:
             effects += self._on_peer_round(sender, partition.number, entry.round)
-        response = self._replica.merge(request, entry.key, entry.record, entry.round)
+        response = self._merge(request, entry)
         if type(response) is ReplicaRefused:
             effects += self._report_refusal(sender, response)
+        return response
+
+    def _merge(self, request: int, entry: OwnedRecord | StoreHint) -> ReplicaStored | ReplicaRefused:
+        response = self._replica.merge(request, entry.key, entry.record, entry.round)
+        if type(response) is ReplicaStored and self._replica.is_recovering(entry.key, self._placement):
+            return replace(response, recovering=True)
         return response
 
     def _report_refusal(self, sender: NodeId, refusal: ReplicaRefused) -> list[Effect]:

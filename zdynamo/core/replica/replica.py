@@ -158,6 +158,11 @@ class Replica:
         """Return True if reads in the key's bucket count this copy as settled, so that it can prove a key absent."""
         return partition.is_settled or (partition.has_stopped_waiting and not self.buckets.of_key(key).pr)
 
+    def is_recovering(self, key: bytes, placement: Placement) -> bool:
+        """Return True if this node serves the reads of a key, but may have lost its latest writes."""
+        partition = self.partitions[key[0] << 8 | key[1]]
+        return partition.number in placement.read_here and not self.is_trusted(partition, key)
+
     def read_for_peer(self, request: int, key: bytes, placement: Placement, known: int = 0) -> ReplicaFetched:
         """Return a key's record and whether this node counts as a settled owner of the key.
 
