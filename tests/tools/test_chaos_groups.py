@@ -110,7 +110,7 @@ def test_storm_must_coincide_with_retries_and_ranges(storm_ms, is_retried, range
         ("grouped", "delete", {"progress"}),
     ],
 )
-def test_partition_must_coincide_with_calls_at_default_quorums(bucket, action, expected):
+def test_partition_must_coincide_with_calls_in_the_sloppy_bucket(bucket, action, expected):
     header = Header("", 0, 5, required=["grouped-sloppy call during split"])
     split = FaultRecord(kind="split", what="", at_ms=0, ended_ms=100)
     calls = [call(action, at_ms=10, key="a")] * 10 + [page("")]
@@ -118,7 +118,7 @@ def test_partition_must_coincide_with_calls_at_default_quorums(bucket, action, e
     assert broken(header, split, *(replace(each, bucket=bucket) for each in calls)) == expected
 
 
-def test_closed_gate_limits_only_the_bucket_with_default_quorums_to_ranges(tmp_path):
+def test_closed_gate_limits_only_the_sloppy_bucket_to_ranges(tmp_path):
     recorder = Recorder()
     plan = GroupPlan(workers=5, rate=200, sloppy=True)
 

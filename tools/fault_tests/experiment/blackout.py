@@ -51,7 +51,7 @@ def run_blackout(cluster: ChaosCluster, db: Client, missing: str) -> None:
         _require_service(db, bucket)
     _require_ready(survivors)
     if must_recover:
-        _require_recovery(survivors)  # Every plan has buckets with `pr`, which keep the recovery open.
+        _require_recovery(survivors)  # Every plan has a bucket with `pr`, which keeps the recovery open.
 
     cluster.restore_power([missing])
     cluster.impair([])

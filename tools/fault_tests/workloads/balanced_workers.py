@@ -1,4 +1,4 @@
-"""Puts and deletes of `lww` keys through the shipped HAProxy configuration and the nodes' own HTTP gateways."""
+"""Puts and deletes in a sloppy `lww` bucket, through the shipped HAProxy configuration and the nodes' gateways."""
 
 import itertools
 import re
@@ -15,12 +15,12 @@ from tempfile import NamedTemporaryFile
 from harness.cluster import wait_until
 from harness.hosts import why_unavailable
 
-from fault_tests.experiment.history import BALANCER, Recorder, SequentialCall, SequentialKind
+from fault_tests.experiment.history import BALANCER, SLOPPY_LWW, Recorder, SequentialCall, SequentialKind
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.sequential_clients import HttpClient, HttpFailed, responds
 from fault_tests.workloads.workers import PacedWorker, running
+from zdynamo.client import Client
 from zdynamo.devtools.local_cluster import ClusterFailed, free_ports
-from zdynamo.simulation.sequential.oracle import LWW
 
 CONFIG = Path(__file__).parents[3] / "configs" / "deploy" / "haproxy.cfg"
 SETUP_SECONDS = 60
@@ -49,7 +49,7 @@ class BalancedWorker(PacedWorker):
     def step(self) -> None:
         key = f"{self.name}-{next(self._key_numbers)}"
         for number, kind in enumerate(self._random.choice(SEQUENCES)):
-            self._record(SequentialCall(kind, LWW, key, value=f"v{number}", client=BALANCER))
+            self._record(SequentialCall(kind, SLOPPY_LWW, key, value=f"v{number}", client=BALANCER))
             if self._stopping.wait(CLOCK_ERROR_S):
                 return
 
@@ -78,6 +78,8 @@ def balanced_load(
     for child in cluster.children:
         if not child.serves_http(time.monotonic() + SETUP_SECONDS):
             raise ClusterFailed(f"{child.name} does not serve HTTP: {child.last_words()}")
+    with Client(*cluster.addresses, deadline_ms=SETUP_SECONDS * 1_000) as client:
+        client.create_bucket(SLOPPY_LWW, conflict="lww", sloppy=True)
     port = free_ports(2)
     url = f"http://127.0.0.1:{port}"
     with NamedTemporaryFile("w", suffix=".cfg") as config:

@@ -40,7 +40,7 @@ class DropWorker(PacedWorker):
         if self._generation % 2:
             repeat(partial(self._db.create_bucket, DROPPED, consistency="linearizable"))
         else:
-            repeat(partial(self._db.create_bucket, DROPPED, pr=2, pw=2))
+            repeat(partial(self._db.create_bucket, DROPPED, pr=2, pw=2))  # Also strict in the previous release.
 
     def _fill(self) -> list[str]:
         """Put half of the keys, and return their values."""

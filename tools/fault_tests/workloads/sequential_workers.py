@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from random import Random
 
-from fault_tests.experiment.history import Recorder, SequentialCall, SequentialHeader, SequentialKind
+from fault_tests.experiment.history import SLOPPY, Recorder, SequentialCall, SequentialHeader, SequentialKind
 from fault_tests.experiment.plan import SequentialPlan
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.workloads.sequential_clients import HttpClient, HttpFailed, PythonClient, http_gateway
@@ -19,7 +19,7 @@ from zdynamo.simulation.sequential.oracle import DEFAULT, LWW, MAPS, SETS
 
 GATEWAYS = 2
 SETUP_SECONDS = 60
-BUCKETS = (DEFAULT, DEFAULT, DEFAULT, DEFAULT, LWW, LWW, SETS, MAPS)
+BUCKETS = (DEFAULT, DEFAULT, SLOPPY, SLOPPY, LWW, LWW, SETS, MAPS)
 PLAIN_WRITES: tuple[SequentialKind, ...] = ("put", "put", "put", "put", "delete", "delete", "update", "touch", "expire")
 TYPED_WRITES: tuple[SequentialKind, ...] = ("modify", "modify", "modify", "modify", "delete", "touch")
 WRITES_PER_KEY = (2, 2, 2, 3, 3, 4, 6)  # Most keys have few writes, because each write hides the loss of earlier ones.
@@ -38,7 +38,7 @@ AnyClient = PythonClient | HttpClient
 def calls_on_key(key: str, random: Random) -> Iterator[SequentialCall]:
     """Choose a bucket for a new key, and yield the calls to make on it."""
     bucket = random.choice(BUCKETS)
-    is_plain = bucket in (DEFAULT, LWW)
+    is_plain = bucket not in (SETS, MAPS)
     kinds = PLAIN_WRITES if is_plain else TYPED_WRITES
     ttls_ms = random.choice(((0,), TTLS_MS))
     read_ratio = random.choice(READ_RATIOS)

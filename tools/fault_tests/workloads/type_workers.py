@@ -22,7 +22,7 @@ from zdynamo.errors import RequestError
 
 CREATE_DEADLINE_MS = 30_000
 OWNERS = 2  # The pr and pw of strict operations.
-STRICT_SHARE = 0.75  # Of the writes.
+STRICT_SHARE = 0.75  # Of the writes to sloppy buckets.
 MEMBERS = 8  # Workers remove members and fields above this number.
 EMPTIED = 0.03  # The share of reads after which the worker removes everything that it read.
 IDS_MAX = 100  # After this many IDs, a worker deletes its counter and starts another.
@@ -43,6 +43,7 @@ class TypeWorker(PacedWorker):
         self._db = db
         self._recorder = recorder
         self._keys = plan.keys
+        self._is_sloppy = plan.sloppy
         self._names = 0  # Members and fields added.
         self._ids = 0  # Acknowledged IDs.
         self._merged = Counter[str]()  # This worker's count in each merged value.
@@ -105,13 +106,13 @@ class TypeWorker(PacedWorker):
             self._write(bucket, key, "remove", partial(_remove, self._db, bucket, key, names, pw), pw, *names)
 
     def _choose_pw(self) -> int | None:
-        return OWNERS if self._random.random() < STRICT_SHARE else None
+        return OWNERS if self._is_sloppy and self._random.random() < STRICT_SHARE else None
 
     def _write(
         self, bucket: str, key: str, action: Any, send: Callable[[], object], pw: int | None, *names: str
     ) -> TypeCall:
-        begin_ms = self._recorder.now_ms()
-        call = TypeCall(bucket=bucket, key=key, action=action, names=names, strict=bool(pw), begin_ms=begin_ms)
+        begin_ms, is_strict = self._recorder.now_ms(), bool(pw) or not self._is_sloppy
+        call = TypeCall(bucket=bucket, key=key, action=action, names=names, strict=is_strict, begin_ms=begin_ms)
         try:
             send()
         except RequestError as error:

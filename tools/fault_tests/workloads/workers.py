@@ -1,7 +1,7 @@
 """Load threads that put, get and delete keys and record each operation and its outcome.
 
-Strict workers use a bucket with pr=2 and pw=2, the others a default or last-write-wins bucket. Keys named `register`
-and `set` are shared by all workers of a bucket, others have one writer. Every put has a unique value.
+Each worker uses a strict, a sloppy or a last-write-wins bucket. Keys named `register` and `set` are shared by all
+workers of a bucket, and the others have one writer. Every put has a unique value.
 """
 
 import math
