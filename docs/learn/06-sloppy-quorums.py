@@ -1,24 +1,23 @@
-"""Write a key while two of its three owners are down."""
+"""Cut off two of a key's owners. Write on one side, and read on the other."""
 
 from zdynamo.errors import QuorumNotMet
 from zdynamo.testkit import simulate
 
-# The option pw is the number of acknowledgements that must come from owners.
-for title, pw in [("Strict quorum", 2), ("Sloppy quorum", 0)]:
+for title, sloppy in [("Strict quorum", False), ("Sloppy quorum", True)]:
     print(title)
-    sim = simulate(nodes=5, n=3, w=2)
+    sim = simulate(nodes=5, n=3, r=2, w=2, sloppy=sloppy)
     first, *others = sim.owners("cart")
+    writer, reader = sim.client(via=first), sim.client(via=others[0])
+    writer.put("cart", "tea", w=3)
 
-    for name in others:
-        sim.kill(name)
-    for name in others:
-        sim.wait_until_down(name)
-    print(f"  owner {first} is up;", " and ".join(others), "are down")
+    sim.split(others, [name for name in sim.names if name not in others])
+    sim.run(5_000)  # Let the nodes notice.
+    print("  owners", " and ".join(others), f"are cut off from owner {first}")
 
     try:
-        sim.client(via=first).put("cart", ["milk"], pw=pw)
+        writer.put("cart", "milk")
     except QuorumNotMet:
-        print("  the put fails")
+        print(f"  the put of 'milk' through {first} fails")
     else:
-        sim.run(20)  # Let the third copy arrive.
-        print("  the put succeeds on", *sim.replicas("cart"))
+        print(f"  the put of 'milk' through {first} succeeds")
+    print(f"  a get through {others[0]} returns {reader.get('cart').value!r}")

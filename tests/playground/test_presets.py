@@ -13,7 +13,7 @@ from zdynamo.playground.runs import decode_run
 pytestmark = pytest.mark.slow
 
 CHAPTERS = Path(__file__).parents[2] / "docs" / "learn"
-NEW, OLD, MILK = ["'new'"], ["'old'"], ["'milk'"]
+NEW, OLD, MILK, TEA = ["'new'"], ["'old'"], ["'milk'"], ["'tea'"]
 CARTS = ["'tea, milk'", "'tea, eggs'"]
 ADA, BOTH = ["'Ada'"], ["'Bob'", "'Ada'"]
 FREE = ["get through a returns no value", "get through c returns no value"]
@@ -33,6 +33,8 @@ ENDINGS = {
     "sloppy-quorums": [
         (["it needs 2 of the key's replicas, and reaches 1"], {}),
         (["c is down, so a stores 'milk' under 'cart' with a hint for c.", "succeeds"], dict.fromkeys("abe", MILK)),
+        (["puts 'milk'", "put through e fails", "returns 'tea'"], dict.fromkeys("cde", TEA)),
+        (["puts 'milk'", "succeeds", "returns 'tea'"], dict.fromkeys("abe", MILK) | dict.fromkeys("cd", TEA)),
     ],
     "hinted-handoff": [
         (["a fallback stores nothing", "succeeds"], dict.fromkeys("de", MILK)),
@@ -85,6 +87,15 @@ def test_a_preset_ends_as_its_lesson_says_and_exports_a_passing_test(name):
             stored = recording.frames[-1].copies.get([*recording.partitions][-1], {})
             assert {node: copy.values for node, copy in stored.items()} == copies
         exec(f"{recording.test}\ntest_playground_run()", {})
+
+
+@pytest.mark.parametrize(("strict", "ending"), [("true", "fails"), ("false", "succeeds")])
+def test_a_saved_link_keeps_its_kind_of_quorum(strict, ending):
+    actions = json.encode(presets()["sloppy-quorums"].variants[0].run.actions).decode()
+
+    recording = Recorders().record(decode_run(f'{{"setup": {{"strict": {strict}}}, "actions": {actions}}}'.encode()))
+
+    assert f"put through e {ending}" in "\n".join("".join(step.parts) for step in recording.steps)
 
 
 def test_the_presets_follow_the_chapters():

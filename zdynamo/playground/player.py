@@ -42,7 +42,7 @@ class Player:
         self.requests: list[Request] = []
         self._clients: dict[str, Variable] = {}
         bucket = {"consistency" if setup.bucket == "linearizable" else "conflict": setup.bucket}
-        quorums = {"pr": setup.r, "pw": setup.w} if setup.strict and setup.bucket != "linearizable" else {}
+        quorums = {} if setup.strict or setup.bucket == "linearizable" else {"sloppy": True}
         sizes = {name: getattr(setup, name) for name in ("seed", "nodes", "n", "r", "w")}
         without = [*setup.without, "neighbour_placement"]  # Saved links name nodes, so keys must keep their owners.
         settings = {**sizes, "without": without, "buckets": {BUCKET: bucket | quorums}}

@@ -46,5 +46,7 @@ def _variant(preset: dict[str, Any], variant: dict[str, Any]) -> Variant:
 
 def _action(line: str) -> dict[str, Any]:
     at_ms, kind, *words = shlex.split(line)
+    if kind == "split":
+        return {"at_ms": int(at_ms), "kind": kind, "side": words}
     fields = ("node", "other") if kind in ("cut", "slow") else ("node", "key", "value")
     return {"at_ms": int(at_ms), "kind": kind, **dict(zip(fields, words, strict=False))}

@@ -34,7 +34,7 @@ class InvalidRun(ZdynamoError):
 
 
 class Setup(Struct, frozen=True, forbid_unknown_fields=True):
-    """The cluster at the start of a run. With `strict`, only owners count towards a quorum."""
+    """The cluster at the start of a run. Saved links contain these fields, so their names never change."""
 
     seed: Annotated[int, Meta(ge=0, le=999_999)] = 0
     nodes: Count = 5
@@ -42,7 +42,7 @@ class Setup(Struct, frozen=True, forbid_unknown_fields=True):
     r: Count = 2
     w: Count = 2
     bucket: BucketKind = "siblings"
-    strict: bool = False
+    strict: bool = True  # If False, the bucket is sloppy.
     without: Annotated[tuple[Mechanism, ...], Meta(max_length=5)] = ()
     failover: bool = False  # If True, one client makes all requests and chooses their nodes, ignoring `Action.node`.
 

@@ -1,12 +1,15 @@
-"""Write to both kinds of bucket on the side that has only one owner."""
+"""Write to three kinds of bucket on the side that has only one owner."""
 
 from zdynamo.errors import RequestError
 from zdynamo.testkit import simulate
 
-buckets = {"linearizable": {"consistency": "linearizable"}}
+buckets = {
+    "sloppy": {"sloppy": True},
+    "linearizable": {"consistency": "linearizable"},
+}
 sim = simulate(nodes=5, buckets=buckets)
 
-for bucket in ("ordinary", "linearizable"):
+for bucket in ("sloppy", "default", "linearizable"):
     first, *others = sim.owners("tea", bucket=bucket)
     sim.heal()
     sim.split(others, [name for name in sim.names if name not in others])
