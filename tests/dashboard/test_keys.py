@@ -337,6 +337,18 @@ def test_a_bucket_without_settings_is_listed_and_opens_in_the_explorer(page: Pag
     expect(page.get_by_role("group", name="Keys")).to_have_text("order-1")
 
 
+def test_a_sloppy_bucket_is_marked_in_the_table_and_the_explanation(page: Page, cluster: InProcessCluster) -> None:
+    with cluster.client() as client:
+        client.create_bucket("baskets", w=3, sloppy=True)
+
+    page.get_by_role("button", name="Refresh").click()
+    ask(page, "Explain", "ada", "baskets")
+
+    row = page.get_by_role("table", name="Buckets").get_by_role("row").filter(has_text="baskets")
+    expect(row.get_by_role("cell").nth(3)).to_have_text("w=3, sloppy")
+    expect(page.locator(".explanation")).to_contain_text("baskets: r=2 w=3, sloppy, values")
+
+
 def test_a_sibling_that_is_kept_keeps_its_expiry(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         context = client.put("kept/brief", "old")

@@ -36,8 +36,8 @@ def test_a_created_bucket_is_listed_by_every_node(cluster):
         listed = json.loads(cluster.run("bucket", "list", "--json", node=node).stdout)
         assert {**DEFAULTS, "name": "locks", "consistency": "linearizable", "expiry_ms": 90_000} in listed
     rows = [" ".join(line.split()) for line in cluster.run("bucket", "list").stdout.splitlines()]
-    assert rows[0] == "NAME CONSISTENCY STATE SOURCE R W PR PW EXPIRY CONFLICT GROUPED"
-    assert "locks linearizable active cluster - - - - 1 min 30 s - -" in rows
+    assert rows[0] == "NAME CONSISTENCY STATE SOURCE R W PR PW SLOPPY EXPIRY CONFLICT GROUPED"
+    assert "locks linearizable active cluster - - - - - 1 min 30 s - -" in rows
 
 
 def test_creation_can_be_repeated_only_with_the_same_settings(cluster):
@@ -58,6 +58,29 @@ def test_set_changes_only_the_given_settings(cluster):
     assert json.loads(changed.stdout) == {**DEFAULTS, "name": "tuned", "r": 1, "pr": 1, "pw": 2, "conflict": "lww"}
 
 
+def test_sloppy_quorums_are_chosen_listed_and_explained(cluster):
+    def rows(*arguments):
+        return [" ".join(line.split()) for line in change(cluster, *arguments).stdout.splitlines()]
+
+    def explained():
+        return cluster.run("explain", "k", "--bucket", "baskets").stdout
+
+    created = change(cluster, "create", "baskets", "--sloppy", "--json")
+
+    assert json.loads(created.stdout) == {**DEFAULTS, "name": "baskets", "sloppy": True, "created": True}
+    assert "baskets eventual active cluster - 3 - - yes - siblings -" in rows("set", "baskets", "-w", "3")
+    assert "baskets: r=2 w=3, sloppy, values" in explained()
+    assert "baskets eventual active cluster - 3 - - no - siblings -" in rows("set", "baskets", "--no-sloppy")
+    assert "baskets: r=2 w=3, values" in explained()
+
+
+def test_a_linearizable_bucket_cannot_be_sloppy(cluster):
+    refused = change(cluster, "create", "exact", "--consistency", "linearizable", "--sloppy")
+
+    [line] = refused.stderr.splitlines()
+    assert refused.returncode == 1 and "linearizable" in line and "sloppy" in line
+
+
 def test_control_characters_in_a_name_are_escaped(cluster):
     shown = change(cluster, "create", "red\x1b[31m").stdout + cluster.run("bucket", "list").stdout
 
@@ -72,7 +95,7 @@ def test_a_padded_name_gets_a_warning_and_all_adds_usage(cluster):
 
     assert "warning: the name 'carts '" in created.stderr
     assert rows[0].endswith("CONFLICT GROUPED KEYS SIZE")
-    assert "'carts ' eventual active cluster - - - - 30 min lww - 0 0 B" in rows
+    assert "'carts ' eventual active cluster - - - - - 30 min lww - 0 0 B" in rows
 
 
 @pytest.mark.parametrize(

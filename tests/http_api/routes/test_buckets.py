@@ -49,7 +49,16 @@ def test_patch_changes_only_the_given_settings_and_moves_them_from_the_file_to_t
     assert changed.json == http.get("/v1/buckets/sets").json == {**before, "pw": 2, "source": "cluster"}
 
 
-@pytest.mark.parametrize("other", [{"w": 1}, {"consistency": "linearizable"}])
+def test_sloppy_can_be_chosen_and_changed_except_in_a_linearizable_bucket(http):
+    created = http.ask("PUT", "/v1/buckets/baskets", {"sloppy": True})
+    changed = http.ask("PATCH", "/v1/buckets/baskets", {"sloppy": False})
+    refused = http.ask("PUT", "/v1/buckets/agreed", {"consistency": "linearizable", "sloppy": True})
+
+    assert (created.json["sloppy"], changed.json["sloppy"]) == (True, False)
+    assert refused.status_and_code == (400, "refused")
+
+
+@pytest.mark.parametrize("other", [{"w": 1}, {"sloppy": True}, {"consistency": "linearizable"}])
 def test_other_settings_conflict_with_an_existing_bucket(http, other):
     http.ask("PUT", "/v1/buckets/taken", {"w": 3})
 

@@ -335,7 +335,8 @@ def test_explain_shows_the_owners_their_records_and_the_bucket_settings(cluster:
     output = cluster.run("explain", "explained")
 
     assert sorted(owner["name"] for owner in shown["owners"]) == ["a", "b", "c"]
-    assert shown["rules"] == {"r": 2, "w": 2, "pr": 0, "pw": 0, "expiry_ms": 0, "conflict": "siblings"}
+    quorums = {"r": 2, "w": 2, "pr": 0, "pw": 0, "sloppy": False}
+    assert shown["rules"] == {**quorums, "expiry_ms": 0, "conflict": "siblings"}
     assert [replica["state"] for replica in shown["replicas"]] == ["settled"] * 3
     assert [sibling["size"] for sibling in shown["siblings"]] == [4, 5]
     assert [replica["siblings"] for replica in shown["replicas"]] == [[each["dot"] for each in shown["siblings"]]] * 3

@@ -27,7 +27,7 @@ from zdynamo.protocol.cluster import DATA_TYPES, Consistency
 if TYPE_CHECKING:
     from zdynamo.client import BucketInfo
 
-COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "EXPIRY", "CONFLICT", "GROUPED")
+COLUMNS = ("NAME", "CONSISTENCY", "STATE", "SOURCE", "R", "W", "PR", "PW", "SLOPPY", "EXPIRY", "CONFLICT", "GROUPED")
 USAGE_COLUMNS = ("KEYS", "SIZE")
 CHANGE_PENDING = "the change may still take effect, and the command is safe to repeat"
 SUGGESTIONS = dict.fromkeys(("delete", "del", "remove", "rm"), "drop") | {
@@ -41,9 +41,19 @@ R = Annotated[int | None, typer.Option("-r", min=0, metavar="N", help="The read 
 W = Annotated[int | None, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the cluster's.")]
 PR = Annotated[
     int | None,
-    typer.Option("--pr", min=0, metavar="N", help="Responses required from owners; nonzero excludes fallbacks."),
+    typer.Option("--pr", min=0, metavar="N", help="If sloppy, responses required from owners; excludes fallbacks."),
 ]
-PW = Annotated[int | None, typer.Option("--pw", min=0, metavar="N", help="Acknowledgements required from owners.")]
+PW = Annotated[
+    int | None, typer.Option("--pw", min=0, metavar="N", help="If sloppy, acknowledgements required from owners.")
+]
+Sloppy = Annotated[
+    bool | None,
+    typer.Option(
+        "--sloppy/--no-sloppy",
+        show_default=False,
+        help="Count fallbacks towards R and W. More calls succeed during failures, but reads can be stale.",
+    ),
+]
 Expiry = Annotated[
     str | None, typer.Option("--expiry", metavar="DURATION", help="The default TTL, such as 30m, or 0 for no expiry.")
 ]
@@ -93,6 +103,7 @@ def create(
     w: W = None,
     pr: PR = None,
     pw: PW = None,
+    sloppy: Sloppy = None,
     expiry: Expiry = None,
     conflict: Conflict = None,
     nodes: NodesOption = DEFAULT_NODES,
@@ -121,10 +132,12 @@ def create(
 
     Example: zdynamo bucket create carts --conflict set
 
+    Example: zdynamo bucket create baskets --conflict set --sloppy
+
     Example: zdynamo bucket create orders --grouped --conflict lww
     """
     model: Any = parse_option(partial(parse_choice, choices=get_args(Consistency)), consistency, "--consistency")
-    settings = _given_settings(r, w, pr, pw, expiry, conflict)
+    settings = _given_settings(expiry, conflict, r=r, w=w, pr=pr, pw=pw, sloppy=sloppy)
     with connect(nodes, timeout_ms) as client, exit_if_unknown(CHANGE_PENDING):
         info = client.create_bucket(name, consistency=model, grouped=grouped, exist_ok=if_not_exists, **settings)
     if warning := name_warning(name):
@@ -144,6 +157,7 @@ def change(
     w: W = None,
     pr: PR = None,
     pw: PW = None,
+    sloppy: Sloppy = None,
     expiry: Expiry = None,
     conflict: Conflict = None,
     nodes: NodesOption = DEFAULT_NODES,
@@ -157,9 +171,11 @@ def change(
 
     Example: zdynamo bucket set sessions --expiry 1h
     """
-    settings = _given_settings(r, w, pr, pw, expiry, conflict)
+    settings = _given_settings(expiry, conflict, r=r, w=w, pr=pr, pw=pw, sloppy=sloppy)
     if not settings:
-        raise typer.BadParameter("pass at least one of these", param_hint="-r, -w, --pr, --pw, --expiry, --conflict")
+        raise typer.BadParameter(
+            "pass at least one of these", param_hint="-r, -w, --pr, --pw, --sloppy, --expiry, --conflict"
+        )
     with connect(nodes, timeout_ms) as client, exit_if_unknown(CHANGE_PENDING):
         info = client.set_bucket(name, **settings)
     if as_json:
@@ -183,7 +199,8 @@ def list_buckets(
     """List the buckets that have settings, or with --all every bucket that the token may read.
 
     SOURCE is "cluster" if all nodes share the settings, "file" if they come from the configuration file of the node
-    that responded, and "defaults" if the bucket has none. SIZE is that of one replica, before compression.
+    that responded, and "defaults" if the bucket has none. A dash under R, W or SLOPPY selects the nodes' [quorum]
+    setting. SIZE is that of one replica, before compression.
 
     Example: zdynamo bucket list --all
     """
@@ -202,22 +219,21 @@ bucket.command()(drop)
 bucket.command()(recover)
 
 
-def _given_settings(
-    r: int | None, w: int | None, pr: int | None, pw: int | None, expiry: str | None, conflict: str | None
-) -> dict[str, Any]:
+def _given_settings(expiry: str | None, conflict: str | None, **quorums: int | None) -> dict[str, Any]:
     """Return the settings that the command line specifies. Raises: typer.BadParameter."""
     expiry_ms = parse_ttl_ms(expiry, "--expiry")
     conflict = conflict and parse_conflict(conflict)
-    settings = {"r": r, "w": w, "pr": pr, "pw": pw, "expiry_ms": expiry_ms, "conflict": conflict}
+    settings = {**quorums, "expiry_ms": expiry_ms, "conflict": conflict}
     return {name: value for name, value in settings.items() if value is not None}
 
 
 def _row(info: "BucketInfo") -> tuple[object, ...]:
     quorums = (count or "-" for count in (info.r, info.w, info.pr, info.pw))
+    sloppy = {None: "-", True: "yes", False: "no"}[info.sloppy]
     expiry = f"{info.expiry_ms} ms" if info.expiry_ms % 1000 else short_duration(info.expiry_ms)
     conflict = "-" if info.consistency == "linearizable" else info.conflict
     usage = () if info.keys is None else (short_count(info.keys), short_bytes(info.size_bytes or 0))
-    settings = *quorums, expiry if info.expiry_ms else "-", conflict, "yes" if info.grouped else "-"
+    settings = *quorums, sloppy, expiry if info.expiry_ms else "-", conflict, "yes" if info.grouped else "-"
     return _shown_name(info.name), info.consistency, info.state, info.source, *settings, *usage
 
 

@@ -60,8 +60,8 @@ def counter(
 ) -> None:
     """Add to a counter, and print its total.
 
-    The bucket must have been created with --conflict counter. Increments on all sides of a network partition count. The
-    total is not unique: for unique numbers, use `increment`. After exit code 5, the increment may have been applied.
+    The bucket must have been created with --conflict counter. Concurrent increments all count. The total is not unique:
+    for unique numbers, use `increment`. After exit code 5, the increment may have been applied.
 
     A counter keeps every --id until it is deleted or expires, and refuses new IDs beyond limits.entries_max (1,000 by
     default). Use one key per day or customer, for example.

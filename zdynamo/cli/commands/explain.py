@@ -66,11 +66,13 @@ def explain(
 def show(key: str, document: KeyExplanation) -> None:
     """Print an explanation in human-readable form."""
     rules = document.rules
-    strict = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
+    primaries = "".join(f" {name}={number}" for name, number in (("pr", rules.pr), ("pw", rules.pw)) if number)
     expiry = f"values expire after {rules.expiry_ms} ms" if rules.expiry_ms else "values do not expire"
     show_line(f"key        {key}, in partition {document.partition}")
     is_linearizable = document.consistency == "linearizable"
-    settings = f"r={rules.r} w={rules.w}{strict}, {expiry}, conflict {rules.conflict}"
+    settings = (
+        f"r={rules.r} w={rules.w}{primaries}{', sloppy' if rules.sloppy else ''}, {expiry}, conflict {rules.conflict}"
+    )
     show_line(f"bucket     {document.bucket}: {f'linearizable, {expiry}' if is_linearizable else settings}")
     show_line(f"owners     {_join(owner.name for owner in document.owners)}")
     if document.takes_over or document.leaves:

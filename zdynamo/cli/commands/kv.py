@@ -58,9 +58,11 @@ Exact = Annotated[
 R = Annotated[int, typer.Option("-r", min=0, metavar="N", help="The read quorum, or 0 for the default.")]
 W = Annotated[int, typer.Option("-w", min=0, metavar="N", help="The write quorum, or 0 for the default.")]
 PR = Annotated[
-    int, typer.Option("--pr", min=0, metavar="N", help="Responses required from owners; nonzero excludes fallbacks.")
+    int, typer.Option("--pr", min=0, metavar="N", help="In a sloppy bucket, responses required from owners.")
 ]
-PW = Annotated[int, typer.Option("--pw", min=0, metavar="N", help="Acknowledgements required from owners.")]
+PW = Annotated[
+    int, typer.Option("--pw", min=0, metavar="N", help="In a sloppy bucket, acknowledgements required from owners.")
+]
 
 
 def put(

@@ -41,7 +41,7 @@ def counter_add(
     pw: int | None = None,
     deadline_ms: Duration | None = None,
 ) -> Call[int]:
-    """Add to a counter. Concurrent increments all count, including those on different sides of a network partition.
+    """Add to a counter. Concurrent increments all count.
 
     Args:
         key: The key, as str or bytes. A key without a value counts as 0.
@@ -52,7 +52,7 @@ def counter_add(
             `limits.entries_max` IDs. Without an ID, an increment is never sent again if it may have been applied.
         ttl_ms: The time to live if this call creates the counter. Defaults to the bucket's TTL.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
-        pw: The number of acknowledgements that must come from owners, not fallbacks.
+        pw: In a sloppy bucket, the number of acknowledgements that must come from owners, not fallbacks.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Returns:
@@ -95,7 +95,7 @@ def set_update(
         remove: The members to remove, which need not exist. A remove cancels only the adds that it reads.
         ttl_ms: The time to live of the added members. Defaults to the bucket's TTL.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
-        pw: The number of acknowledgements that must come from owners. If set, a remove also reads from R owners.
+        pw: In a sloppy bucket, the acknowledgements required from owners. If set, a remove also reads from R owners.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Raises:
@@ -137,7 +137,7 @@ def map_update(
         remove: The fields to remove, which need not exist.
         ttl_ms: The time to live of the written fields. Defaults to the bucket's TTL.
         w: The number of replicas that must acknowledge the write. Defaults to the bucket's setting.
-        pw: The number of acknowledgements that must come from owners. If set, the update also reads from R owners.
+        pw: In a sloppy bucket, the acknowledgements required from owners. If set, the update also reads from R owners.
         deadline_ms: The time limit for the call. Defaults to the client's.
 
     Raises:

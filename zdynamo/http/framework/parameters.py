@@ -51,7 +51,9 @@ class Query(NamedTuple):
 
 R = Query("r", "Replicas that must respond to a read. If 0, the bucket's setting applies.", most=COPIES_MAX)
 W = Query("w", "Replicas that must acknowledge a write. If 0, the bucket's setting applies.", most=COPIES_MAX)
-PR = Query("pr", "Responses required from owners of the key. If 0, the bucket's setting applies.", most=COPIES_MAX)
+PR = Query(
+    "pr", "In a sloppy bucket, responses required from owners. If 0, the bucket's setting applies.", most=COPIES_MAX
+)
 PW = PR._replace(name="pw")
 TTL = Query(
     "ttl_ms",

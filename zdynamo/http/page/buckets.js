@@ -9,6 +9,7 @@ const COLUMNS = [
   { title: "Settings from", minor: true }, { title: "Keys", number: true }, { title: "Size", number: true },
 ];
 const QUORUMS = ["r", "w", "pr", "pw"];
+const COUNTING = new Map([[true, "sloppy"], [false, "strict"]]);  // By `sloppy`, if the bucket sets it.
 const ROWS_MAX = 2_000;  // Further buckets are only counted.
 
 export class Buckets {
@@ -50,7 +51,8 @@ export class Buckets {
   #row(bucket) {
     const { name, consistency, conflict, state, obstacle, expiry_ms: expiryMs } = bucket;
     const type = (consistency === "linearizable" ? consistency : conflict) + (bucket.grouped ? ", grouped" : "");
-    const quorums = QUORUMS.filter(each => bucket[each]).map(each => `${each}=${bucket[each]}`).join(" ");
+    const counts = QUORUMS.filter(each => bucket[each]).map(each => `${each}=${bucket[each]}`).join(" ");
+    const quorums = [counts, COUNTING.get(bucket.sloppy)].filter(Boolean).join(", ");
     return [
       this.#nameButton(name), state === "active" ? type : `${type} (${[state, obstacle].filter(Boolean).join(": ")})`,
       expiryMs % 1000 ? `${expiryMs} ms` : expiryMs ? duration(expiryMs) : "–", quorums || "–",

@@ -13,11 +13,11 @@ const siblingColumns = (part, identity) => [
 
 export function renderExplanation(explanation) {
   const { rules, siblings } = explanation, numbers = new Map(siblings.map(({ dot }, index) => [dot, index + 1]));
-  const strict = ["pr", "pw"].filter(name => rules[name]).map(name => ` ${name}=${rules[name]}`).join("");
+  const primaries = ["pr", "pw"].filter(name => rules[name]).map(name => ` ${name}=${rules[name]}`).join("");
   const expiry = rules.expiry_ms ? `values expire after ${duration(rules.expiry_ms)}` : "values do not expire";
   const isLinearizable = explanation.consistency === "linearizable";
-  const settings = isLinearizable
-    ? `linearizable, ${expiry}` : `r=${rules.r} w=${rules.w}${strict}, ${expiry}, conflict ${rules.conflict}`;
+  const quorums = `r=${rules.r} w=${rules.w}${primaries}${rules.sloppy ? ", sloppy" : ""}`;
+  const settings = isLinearizable ? `linearizable, ${expiry}` : `${quorums}, ${expiry}, conflict ${rules.conflict}`;
   const part = isDataType(rules.conflict) ? "Element" : "Sibling";  // The elements of one value do not conflict.
   const columns = siblingColumns(part, isLinearizable ? "Version" : "Dot");
   const changed = [

@@ -189,7 +189,8 @@ export class Ring {
       ? `${node.name}${node.zone ? ` in ${node.zone}` : ""}${node.state === "alive" ? "" : ` (${node.state})`}` : "unknown");
     const { alive, total } = this.#alive(partition);
     const verdict = alive === total ? "" : alive < Math.min(this.#snapshot.quorum || 1, total)
-      ? " Requests use fallbacks or fail: fewer owners are alive than R or W needs." : ` ${alive} of ${total} owners are alive.`;
+      ? " Fewer owners are alive than R or W needs, so requests can fail unless their bucket is sloppy."
+      : ` ${alive} of ${total} owners are alive.`;
     const others = otherCount ? ` ${plural(otherCount, "other has", "others have")} the same owners.` : "";
     return `Partition ${partition}: ${names.join(", ")}.${others}${verdict}`;
   }
