@@ -41,8 +41,8 @@ class SoldOut(Exception):
 
 def create_buckets(db: Client) -> None:
     """Create the buckets. If they exist, only check their types, which the application's token also permits."""
-    # With quorums of one, carts accept changes on either side of a network partition.
-    db.create_bucket("shop-carts", conflict="set", expiry_ms=CART_TTL, r=1, w=1, exist_ok=True)
+    # With sloppy quorums of one, carts accept changes on either side of a network partition.
+    db.create_bucket("shop-carts", conflict="set", expiry_ms=CART_TTL, r=1, w=1, sloppy=True, exist_ok=True)
     db.create_bucket("flags", conflict="lww", exist_ok=True)
     # Sessions, stock and locks must be exact, so they need a majority.
     db.create_bucket("shop-logins", consistency="linearizable", expiry_ms=SESSION_TTL, exist_ok=True)
