@@ -36,7 +36,7 @@ def test_acknowledged_writes_survive_stopping_or_killing_every_node(
 
 @pytest.mark.slow
 @pytest.mark.zdynamo(nodes=5, sloppy=True)
-def test_sloppy_requests_succeed_immediately_after_two_of_five_nodes_are_killed(zdynamo_cluster: InProcessCluster) -> None:
+def test_sloppy_requests_succeed_right_after_two_of_five_nodes_are_killed(zdynamo_cluster: InProcessCluster) -> None:
     db = zdynamo_cluster.client()
     db.put("k", "before")
 
