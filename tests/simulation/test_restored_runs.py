@@ -4,10 +4,6 @@ from collections import Counter
 
 import pytest
 
-from zdynamo.protocol.background import CompareHashes
-from zdynamo.protocol.peer import ReplayHint
-from zdynamo.simulation.faults.kinds import KINDS
-from zdynamo.simulation.network import between
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
 # The omitted kinds start at the newest level.
@@ -50,50 +46,6 @@ def violated_by_a_misdated_backup(kind, seconds, seed):
     done.begin_from_backup()
 
     return {violation.promise for violation in done.violations}
-
-
-def back_up_without_the_last_copies():
-    """Store writes only on a and b. Then erase the disk of b, and make a backup while a is down."""
-    done = RUNS["eventual"](RunPlan(seed=1, nodes=5, faults=()), None)
-    simulation = done.simulation
-    assert done.form()
-    simulation.withheld = frozenset({ReplayHint, CompareHashes})
-    simulation.network.cut |= between("ab", "cde")
-    done.workload.begin(for_ms=8_000)
-    for client in done.workload.clients:
-        client.beside = "a"  # A client that reaches a majority of the owners uses no fallback.
-    simulation.run(20_000)
-    done.faults.claim(*"acde")
-    done.faults.later(*done.faults.inject("lost-disk", KINDS["lost-disk"]))
-    done.faults.end_all()
-    simulation.run(10_000)
-    simulation.kill("a")
-    done.backup.begin_after(5_000)
-    simulation.run_until(lambda: done.backup.made)
-    simulation.withheld = frozenset()
-    assert done.backup.omitted_nodes == {"a"}
-    return done
-
-
-@pytest.mark.slow
-def test_a_backup_may_lack_a_write_whose_hint_was_lost_and_whose_owner_it_omits():
-    done = back_up_without_the_last_copies()
-
-    done.begin_from_backup()
-
-    assert done.violations == []
-    assert done.coverage["sloppy writes only on omitted nodes"] > 0
-
-
-@pytest.mark.slow
-def test_a_backup_that_omits_a_node_may_lack_no_write_unless_a_fault_destroyed_data():
-    done = back_up_without_the_last_copies()
-
-    for loss in done.faults.data_losses_since(begin_ms=0):
-        done.faults.log.remove(loss)
-    done.begin_from_backup()
-
-    assert "no-lost-write" in {violation.promise for violation in done.violations}
 
 
 @pytest.mark.slow

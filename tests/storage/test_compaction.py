@@ -215,3 +215,37 @@ def test_a_backlog_in_level_0_and_the_resulting_stall_are_reported(tmp_path):
         compactor.poll(now_s=0)
 
         assert store.compaction.write_stalls > 0
+
+
+BACKUP_WITH_BACKLOG = """
+import sys
+from pathlib import Path
+from rocksdict import Env
+from zdynamo.storage.compactor import LEVEL0_FILES_MAX
+from zdynamo.storage.rocksdb import RocksStore
+
+store = RocksStore(Path(sys.argv[1]), durability="never", disk_free_min=0)
+Env().set_background_threads(0)  # No compaction runs, as if an earlier one took long.
+for _ in range(LEVEL0_FILES_MAX - 1):
+    store._database[b"key"] = b"flushed"
+    store._database.flush()
+store.put(b"key", b"buffered")
+store.commit()
+store.begin_checkpoint()
+store.make_checkpoint()
+print(store._database.property_int_value("rocksdb.num-files-at-level0"))
+print(store._database.property_int_value("rocksdb.actual-delayed-write-rate") > 0)
+Env().set_background_threads(1)
+store.close()
+"""
+
+
+@pytest.mark.starts_process  # A checkpoint that waits holds the GIL, so only another process can end it.
+def test_a_checkpoint_does_not_wait_for_compactions_and_leaves_their_limits_in_force(tmp_path):
+    command = [sys.executable, "-c", BACKUP_WITH_BACKLOG, tmp_path / "store"]
+
+    output = subprocess.check_output(command, text=True, timeout=20)
+
+    assert output.split() == [str(LEVEL0_FILES_MAX), "True"]
+    with open_store((tmp_path / "checkpoint").rename(tmp_path / "restored")) as restored:
+        assert restored.get(b"key") == b"buffered"

@@ -1,13 +1,25 @@
 """Start simulated clusters, send requests to individual nodes, and inspect their disks."""
 
+from collections.abc import Iterable
 from itertools import count
 from random import Random
 
+from zdynamo.core.membership.restored import live_members, missing_members
 from zdynamo.core.records.record import Record, decode_record
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of, storage_key
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, Delete, Done, Found, Get, Put
+from zdynamo.protocol.client import (
+    ClientAnswer,
+    ClientRequest,
+    Delete,
+    DescribeCluster,
+    DescribeNode,
+    Done,
+    Found,
+    Get,
+    Put,
+)
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.simulator import Simulation
 
@@ -112,3 +124,10 @@ def stored_record(simulation: Simulation, name: str, key: bytes) -> Record | Non
 def stored_values(simulation: Simulation, name: str, key: bytes) -> set[bytes]:
     record = stored_record(simulation, name, key)
     return {sibling.value for sibling in record.siblings if not sibling.tombstone} if record else set()
+
+
+def missing_from_backup(simulation: Simulation, via: str, without: Iterable[str] = ()) -> list[str]:
+    """Return the members that a backup through a node needs, if it also omits the live nodes `without`."""
+    topology = send_request(simulation, via, DescribeCluster(request_id(), ""))
+    names = [node.name for node in live_members(topology) if node.name not in without]
+    return missing_members(topology, [send_request(simulation, name, DescribeNode(request_id(), "")) for name in names])

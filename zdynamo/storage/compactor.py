@@ -11,6 +11,8 @@ Periodic full compactions would rewrite stores that have no garbage.
 
 import re
 from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from threading import Thread
 from typing import NamedTuple
@@ -94,10 +96,24 @@ class Compactor:
             status.manual, status.manual_error = "finished", status.error
 
     def is_stall_near(self) -> bool:
-        """Return True if RocksDB would stall writes once the active write buffer is full."""
+        """Return True if RocksDB delays writes, or would stall them once the active write buffer is full."""
         full_buffers = self._property("num-immutable-mem-table") + 1
         level0_files = self._property("num-files-at-level0") + full_buffers
-        return full_buffers >= WRITE_BUFFERS_MAX or level0_files >= LEVEL0_FILES_MAX
+        is_delayed = self._property("actual-delayed-write-rate") > 0
+        return is_delayed or full_buffers >= WRITE_BUFFERS_MAX or level0_files >= LEVEL0_FILES_MAX
+
+    @contextmanager
+    def allowing_flush(self) -> Iterator[None]:
+        """Let a flush start although compactions are behind.
+
+        A manual flush first waits, without a limit, until one more table would cause no stall. rocksdict does not
+        expose `allow_write_stall`, but RocksDB ignores the compaction backlog while automatic compactions are off.
+        """
+        with ExitStack() as stack:
+            if self.is_stall_near():
+                stack.callback(self._database.set_options, {"disable_auto_compactions": "false"})
+                self._database.set_options({"disable_auto_compactions": "true"})
+            yield
 
     def close(self) -> None:
         """Abort background work that would delay the exit. Afterwards the database can only be closed.

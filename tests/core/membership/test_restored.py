@@ -2,7 +2,8 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import CLUSTER, layout_changing, member
+from support.nodes import CLUSTER, layout_changing, layout_of, member
+from support.snapshots import description
 from support.topologies import topology
 
 from zdynamo.core.membership.restored import backed_up, is_outdated, missing_members
@@ -37,16 +38,35 @@ def test_only_a_node_that_rejoins_the_original_cluster_has_forgotten_votes(clust
     assert (saved.layout, saved.level) == (BACKUP.layout, NEWEST)
 
 
+def statuses(nodes, *, w=2, recovering=""):
+    """Return the statuses of nodes that run 0.12, and therefore report only their default W."""
+    described = (description(node, partitions__recovering=node in recovering) for node in nodes)
+    return [replace(each, statistics=replace(each.statistics, w=w)) for each in described]
+
+
 @pytest.mark.parametrize(
-    ("down", "recovered", "w", "missing"),
-    [("c", "ab", 2, ""), ("c", "ab", 1, "c"), ("c", "a", 2, "bc"), ("c", "a", 3, ""), ("bc", "a", 3, "bc")],
+    ("down", "recovering", "w", "missing"),
+    [("c", "", 2, ""), ("c", "", 1, "c"), ("c", "b", 2, "bc"), ("c", "b", 3, ""), ("bc", "", 3, "bc")],
 )
-def test_a_backup_needs_a_majority_and_may_lack_fewer_than_w_copies(down, recovered, w, missing):
-    assert missing_members(topology(down=down), set(recovered), w) == list(missing)
+def test_a_backup_needs_a_majority_and_may_lack_fewer_than_w_copies(down, recovering, w, missing):
+    live = statuses({*"abc"} - {*down}, w=w, recovering=recovering)
+
+    assert missing_members(topology(down=down), live) == list(missing)
 
 
 @pytest.mark.parametrize(("owners", "missing"), [("c", ["c"]), ("bc", [])])
 def test_a_backup_of_a_growing_cluster_needs_its_only_owner(owners, missing):
     growing = topology(down="c", layout=layout_changing(owners, "abc"))
 
-    assert missing_members(growing, {"a", "b"}, w=2) == missing
+    assert missing_members(growing, [description(node, backup__owner_copies=2) for node in "ab"]) == missing
+
+
+@pytest.mark.parametrize(("upgraded", "missing"), [("ab", ["d"]), ("abc", [])])
+def test_a_backup_omits_no_node_while_one_of_the_previous_release_counts_fallbacks(upgraded, missing):
+    live = [description(node, backup__owner_copies=2) if node in upgraded else description(node) for node in "abc"]
+
+    assert missing_members(topology(layout=layout_of("abcd")), live) == missing
+
+
+def test_a_backup_of_all_nodes_may_include_a_recovering_one_although_fallbacks_count():
+    assert missing_members(topology(layout=layout_of("abcd")), statuses("abcd", recovering="d")) == []

@@ -11,7 +11,7 @@ RESTART, DRAIN = read_commands("Restart the pods or drain a machine", MANUAL)
 [REPLACE_VOLUME] = read_commands("Replace a lost volume", MANUAL)
 TAINT, UNTAINT, UNMARK = read_commands("Recover from a machine failure", MANUAL)
 SET_IMAGE, PATCH_IMAGE = read_commands("Upgrade", MANUAL)
-*STOP, CREATE_JOBS, CONFIRM, START, RESUME = read_commands("Restore a backup", MANUAL)
+SUSPEND, *STOP, CREATE_JOBS, CONFIRM, START, RESUME = read_commands("Restore a backup", MANUAL)
 STOP_KUBELET = "kubectl cordon {0}; inside 'throwaway signal_kubelet {0} STOP'\n"
 RESUME_KUBELET = "kubectl uncordon {0}; inside 'throwaway signal_kubelet {0} CONT'"
 
@@ -101,7 +101,7 @@ def refused_restore(cluster: Cluster) -> None:
     """Try to restore from a volume that only one machine can mount. The cluster must then start with its data."""
     back_up(cluster)
     with cluster.step("refused-restore"):
-        cluster.sh("".join(STOP) + CREATE_JOBS)
+        cluster.sh(SUSPEND + "".join(STOP) + CREATE_JOBS)
         if "condition on pods/" not in cluster.sh(f"({CONFIRM.replace('--timeout=5m', '--timeout=5s')}) 2>&1 || true"):
             raise CheckFailed("the restore has not refused a backup volume that is local to one machine")
         cluster.sh(START + RESUME)
@@ -114,6 +114,9 @@ def restore(cluster: Cluster) -> None:
     back_up(cluster)
     cluster.tell_workload("finish")
     note("restore")
+    cluster.sh("kubectl create job late-backup --from=cronjob/zdynamo-backup\n" + SUSPEND)
+    if running := cluster.sh("kubectl get jobs,pods -l app=zdynamo-backup -o name"):
+        raise CheckFailed(f"the first step of the restore has not stopped {running}")
     cluster.sh("".join(STOP) + "kubectl delete pvc data-zdynamo-2\n" + CREATE_JOBS + CONFIRM)
     cluster.sh(START + RESUME)
     cluster.wait_until_healthy()
