@@ -128,7 +128,7 @@ class SimulatedNode:
             timing=world.timing,
             random=random,
             now=now,
-            is_copy=self.node.replica.partitions.is_copy,
+            cause=self.node.replica.partitions.pending_cause,
         )
         self._new_view: View | None = None
         self._from_router: deque[FromRouter] = deque()

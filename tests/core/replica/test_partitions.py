@@ -17,10 +17,11 @@ OWNED = range(16)
 ALL_OWNED = placement_owning(OWNED)
 
 
-def recovering(store: Store, *owned: int, recovery_cause: RecoveryCause = RecoveryCause.LOST_DISK) -> Partitions:
+def recovering(store: Store, *owned: int) -> Partitions:
     """Return the partitions of a node that has lost its data."""
-    partitions = Partitions(store, recovery_cause=recovery_cause)
-    partitions.adopt(placement_owning(owned))
+    partitions = Partitions(store, recovery_cause=RecoveryCause.LOST_DISK)
+    partitions.recover_owned(partitions.adopt(placement_owning(owned)))
+    partitions.mark_rounds(lost=True)
     return partitions
 
 
@@ -33,20 +34,16 @@ def recovering(store: Store, *owned: int, recovery_cause: RecoveryCause = Recove
         (False, RecoveryCause.LOST_DISK, RecoveryCause.LOST_DISK),
     ],
 )
-def test_an_owned_partition_is_settled_unless_data_may_be_lost(
+def test_the_first_layout_reports_why_data_may_be_lost(
     took_over: bool, recovery_cause: RecoveryCause, cause: RecoveryCause
 ) -> None:
     partitions = Partitions(MemoryStore(), recovery_cause=recovery_cause)
 
     assert partitions.adopt(placement_owning(OWNED, took_over=took_over)) == cause
-    assert partitions.recovering == (list(OWNED) if cause else [])
-    assert {partitions[number].cause for number in OWNED} == {cause}
 
 
 def test_only_owned_partitions_recover() -> None:
-    partitions = Partitions(MemoryStore(), recovery_cause=RecoveryCause.LOST_DISK)
-
-    partitions.adopt(placement_owning([3, 5]))
+    partitions = recovering(MemoryStore(), 3, 5)
 
     assert partitions.recovering == [3, 5]
     assert [partitions[number].owned for number in (2, 3, 4, 5)] == [False, True, False, True]
@@ -125,7 +122,6 @@ def test_a_power_failure_does_not_mask_a_worse_reason() -> None:
     partitions = Partitions(store, recovery_cause=RecoveryCause.POWER_CUT)
 
     assert partitions.adopt(ALL_OWNED) == RecoveryCause.LOST_DISK
-    assert partitions.rounds_lost
 
 
 @pytest.mark.parametrize("had_no_source", [True, False])
@@ -273,22 +269,6 @@ def test_only_messages_from_before_the_previous_round_are_too_old() -> None:
     partition.begin_round(5)
 
     assert [partition.is_stale_round(round) for round in (0, 3, 4, 5, 6)] == [True, True, False, False, False]
-
-
-@pytest.mark.parametrize(
-    ("recovery_cause", "lost"),
-    [
-        (RecoveryCause.NONE, False),
-        (RecoveryCause.POWER_CUT, False),
-        (RecoveryCause.LOST_DISK, True),
-        (RecoveryCause.COPIED, True),
-    ],
-)
-def test_rounds_are_lost_by_a_disk_loss_but_not_a_power_failure(recovery_cause: RecoveryCause, lost: bool) -> None:
-    partitions = recovering(MemoryStore(), *OWNED, recovery_cause=recovery_cause)
-
-    assert partitions.rounds_lost == lost
-    assert partitions.trusts_round(99) == (not lost)
 
 
 def test_lost_rounds_are_known_once_all_are_reported_even_after_a_restart() -> None:

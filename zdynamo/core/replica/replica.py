@@ -102,7 +102,7 @@ class Replica:
         """
         self.store = store
         self.partitions = Partitions(store, recovery_cause=recovery_cause)
-        self.votes = Votes(store, nonce=dots.actor, has_lost_votes=recovery_cause.may_lack_fsynced_data)
+        self.votes = Votes(store, nonce=dots.actor)
         self.tombstones = Tombstones(store, buckets, timer=reaping_timer)
         self.quarantine = Quarantine(store, dots, self.tombstones)
         self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_cause))
@@ -115,7 +115,7 @@ class Replica:
         self.buckets = buckets
 
     def adopt(self, placement: Placement, before: Placement | None = None) -> RecoveryCause:
-        """Apply a layout's ownership. Return the cause if all owned partitions must now recover, or else NONE.
+        """Apply a layout's ownership. Return the cause for which the caller must forfeit state, or else NONE.
 
         `before` is this process's previous placement.
         """

@@ -55,7 +55,7 @@ class _Salvage(Struct, array_like=True):
 class Votes:
     """This node's promises and its right to vote. Nothing is stored until a linearizable bucket exists."""
 
-    def __init__(self, store: Store, *, nonce: int, has_lost_votes: bool) -> None:
+    def __init__(self, store: Store, *, nonce: int) -> None:
         """Load the state. `nonce` is random for each process, and seeds new voter IDs."""
         self._store = store
         self._nonce = nonce
@@ -70,12 +70,15 @@ class Votes:
         saved = store.get(VOTER_KEY)
         self._voter = msgpack.decode(saved, type=_Voter) if saved else self._draw_voter_id()
         self._salvage = self._load_salvage()
-        if saved and has_lost_votes:
-            self.reincarnate()
 
     @property
     def voter_id(self) -> int:
         return self._voter.voter_id
+
+    @property
+    def is_saved(self) -> bool:
+        """True if the store has a voter ID, and so may have voted."""
+        return self._store.get(VOTER_KEY) is not None
 
     @property
     def highest_term(self) -> int:
@@ -202,7 +205,7 @@ class Votes:
         self._save_salvage()
         for number in self._partitions:
             self._mark(number, 0)
-        if self._store.get(VOTER_KEY) is not None:
+        if self.is_saved:
             self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
         if self._placement:
             self.adopt(self._placement, None)
