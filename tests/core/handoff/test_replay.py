@@ -1,6 +1,7 @@
 """Hint replay: windows, deletion of delivered hints, and retries (paper 4.6)."""
 
 import pytest
+from msgspec.structs import replace
 from support.fallbacks import RECORD, NodeOfFive, replayed_hints, request_number
 from support.nodes import LoneNode, layout_owned_by, put, sent, view
 from support.records import record
@@ -430,7 +431,9 @@ def test_hints_are_retargeted_behind_the_long_backlog_of_a_member_that_is_down(m
 
 def test_hints_for_a_removed_member_do_not_bypass_the_limit_of_an_owner_that_is_down():
     layout = layout_owned_by(*["abe"] * 16, number=1)
-    node = LoneNode(view("e", "ac", layout=layout, down="a"), limits=NodeLimits(hint_count_max=2))
+    node = LoneNode(
+        replace(view("e", "ac", layout=layout, down="a"), removed=("b",)), limits=NodeLimits(hint_count_max=2)
+    )
 
     for number in range(10):
         node.receive("c", StoreHint(number, 1000, 1, 0, node.key(b"%d" % number), RECORD, ("b",)))
@@ -443,7 +446,9 @@ def test_hints_for_a_removed_member_do_not_bypass_the_limit_of_an_owner_that_is_
 @pytest.mark.parametrize("down", "ac")
 def test_an_heir_that_drains_its_backlog_does_not_lift_the_limit_of_one_that_is_down(down):
     layout = layout_owned_by(*["abc"] * 15, "cde", number=1)
-    node = LoneNode(view("e", "acd", layout=layout, down=down), limits=NodeLimits(hint_count_max=1))
+    node = LoneNode(
+        replace(view("e", "acd", layout=layout, down=down), removed=("b",)), limits=NodeLimits(hint_count_max=1)
+    )
     (alive,) = set("ac") - {down}
 
     for number in range(10):

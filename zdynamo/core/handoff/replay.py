@@ -148,7 +148,7 @@ class Handoff(Service):
         for target in sorted(target for target in self._hints.backlogs if target >= first):
             for key in list(islice(self._hints.keys(target, after if target == first else b""), SCAN_MAX)):
                 self._retarget_cursor = target, key
-                owners = [owner for owner in self._placement.writers_of(key) if owner in self._placement.members]
+                owners = self._placement.without_removed(self._placement.writers_of(key))
                 if target not in owners and not self._retarget(owners, target, key):
                     self._needs_rescan = True
                 scanned += 1
