@@ -329,6 +329,18 @@ def test_rebalancing_latency_is_limited_relative_to_steady_state(took_ms: float,
     assert verdict.promises["service"] == broken
 
 
+@pytest.mark.parametrize(("at_ms", "outcome", "broken"), [(250, "ok", 0), (250, "nothing", 1), (600, "ok", 1)])
+def test_a_fault_during_a_rebalance_may_delay_calls_but_not_fail_them(at_ms: int, outcome: str, broken: int) -> None:
+    spans = RebalanceSpan(what="d joins", at_ms=0, ended_ms=1_000), QuietSpan(2_000, 3_000)
+    kill = FaultRecord(kind="kill", what="a", at_ms=100, ended_ms=200, rejoined_s=0.3)
+    slow = replace(call("get", at_ms, outcome=outcome), took_ms=100.0)
+    usual = [replace(call("get", begin_ms), took_ms=10.0) for begin_ms in (900, 2_500)]
+
+    verdict = judge([Header("resize", 1, 3, must_p99_times=3), kill, slow, *usual, *spans])
+
+    assert verdict.promises["service"] == broken
+
+
 @pytest.mark.parametrize(
     ("held", "broken"),
     [

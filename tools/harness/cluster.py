@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Literal
 
 from zdynamo.admin.rpc import ask, topology_of
 from zdynamo.console import WrongUsage
@@ -100,8 +101,13 @@ def kill(child: Child) -> None:
 
 def leave(child: Child) -> None:
     """Ask a node to transfer its data and exit. Raises: Refused, Unreachable."""
+    change_member(child, "leave")
+
+
+def change_member(child: Child, action: Literal["join", "leave"]) -> None:
+    """Ask a node to change its own status. Raises: Refused, Unreachable."""
     me = topology_of(child.address, REQUEST_MS).answered_by
-    ask(child.address, lambda request: ChangeMember(request, "", me, "leave"), MemberChanged, REQUEST_MS)
+    ask(child.address, lambda request: ChangeMember(request, "", me, action), MemberChanged, REQUEST_MS)
 
 
 def members_of(child: Child) -> tuple[MemberView, ...]:

@@ -7,6 +7,7 @@ from itertools import compress, pairwise
 
 from harness.measurement import percentile
 from msgspec import Struct
+from msgspec.structs import replace
 
 from fault_tests.experiment.history import Call, FaultRecord, LoadSpan, QuietSpan, RebalanceSpan, SequentialCall
 
@@ -64,6 +65,18 @@ def latency_within(
     """Return the latency of calls that overlap any of the spans."""
     within = (any(call.begin_ms <= span.ended_ms and call.end_ms >= span.at_ms for span in spans) for call in calls)
     return latency_of(list(compress(calls, within)))
+
+
+def latency_of_changes(
+    calls: Sequence[Call], changes: Sequence[RebalanceSpan], faults: Sequence[FaultRecord]
+) -> Latency:
+    """Return the latency during joins and leaves, without the calls between a fault and its victim's return.
+
+    The quiet period has no faults to compare those calls with. Their failures still count.
+    """
+    outages = [(fault.at_ms, fault.ended_ms + 1_000 * (fault.rejoined_s or 0)) for fault in faults]
+    others = [call for call in calls if not any(call.begin_ms <= end and call.end_ms >= at for at, end in outages)]
+    return replace(latency_within(others, changes), failed=latency_within(calls, changes).failed)
 
 
 def longest_gap_ms(calls: Iterable[Call], load: LoadSpan) -> float:
