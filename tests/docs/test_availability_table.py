@@ -18,7 +18,6 @@ BUCKETS = {
     "counters": {"conflict": "counter"},
     "sets": {"conflict": "set"},
     "maps": {"conflict": "map"},
-    "exact": {"consistency": "linearizable"},
 }
 CLUSTERS = {"3 nodes": (3, 3), "5 nodes": (5, 3), "5 nodes, N=5, R=W=3": (5, 5)}  # The number of nodes, and N.
 
@@ -72,12 +71,17 @@ OPERATIONS = {
     "update": ("default", put, lambda db, key: db.update(key, str.upper)),
     "conditional put": ("default", nothing, lambda db, key: db.put(key, VALUE, if_absent=True)),
     "touch": ("default", put, lambda db, key: db.touch(key, ttl_ms=60_000)),
-    "strict get": ("strict", put, get),
-    "strict put": ("strict", put, put),
     "linearizable get": ("exact", put, get),
     "linearizable write": ("exact", put, put),
     "linearizable range": ("exact-grouped", put, read_range),
     "lock": ("exact", nothing, lock),
+}
+OPERATIONS |= {
+    f"sloppy {name}": (f"sloppy-{OPERATIONS[name][0]}", *OPERATIONS[name][1:])
+    for name in (
+        *("put", "counter increment", "set update", "map update", "get of a stored key", "get of an absent key"),
+        *("delete without a context", "update", "touch", "conditional put"),
+    )
 }
 # These involve no key, and receive an unused bucket name instead.
 BUCKET_CHANGES = {
@@ -108,7 +112,8 @@ def read_table():
 
 def start(nodes, n):
     majority = n // 2 + 1
-    buckets = BUCKETS | {"strict": {"pr": majority, "pw": majority}}
+    sloppy = {f"sloppy-{name}": settings | {"sloppy": True} for name, settings in {**BUCKETS, "default": {}}.items()}
+    buckets = BUCKETS | sloppy | {"exact": {"consistency": "linearizable"}}
     sim = simulate(nodes=nodes, n=n, r=majority, w=majority, partitions=PARTITIONS, buckets=buckets)
     with sim.client() as db:
         db.create_bucket("grouped", grouped=True)

@@ -203,3 +203,15 @@ def test_hints_survive_a_restart() -> None:
     simulation.run_until(lambda: simulation.all_see(FIVE) and not hints(simulation), 30_000)
 
     assert [stored_values(simulation, name, b"k") for name in (here, *gone)] == [{b"v"}] * 3
+
+
+def test_a_put_leaves_a_hint_for_a_disconnected_owner_that_is_not_yet_marked_down() -> None:
+    simulation = cluster(partitions=1)
+    simulation.kill("c")
+    simulation.run(50)
+
+    put(simulation, "a", b"key", b"value")
+
+    node = simulation.nodes["a"].node
+    assert not node.placement.down
+    assert [node.placement.name_of(target) for target in node.replica.hints.backlogs] == ["c"]

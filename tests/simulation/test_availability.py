@@ -2,14 +2,15 @@
 
 from collections import Counter
 from random import Random
+from typing import get_args
 
 import pytest
-from support.scenarios import all_own, cluster
+from support.scenarios import SLOPPY, all_own, cluster
 
 from zdynamo.core.transfer import missing_owners
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
-from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.availability.quorums import Quorum, has_quorum
 from zdynamo.simulation.faults import lasting
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
@@ -25,16 +26,24 @@ CALLS = (
 OWNERS = ("a", "b", "c")
 
 
-def plan(seed, *faults, kind="linearizable", nodes=3):
-    return RunPlan(seed=seed, nodes=nodes, faults=faults, seconds=1, kind=kind)
+def plan(seed, *faults, kind="linearizable", nodes=3, sloppy=False):
+    return RunPlan(seed=seed, nodes=nodes, faults=faults, seconds=1, kind=kind, sloppy=sloppy)
 
 
 def coordinators(simulation, quorum):
     return "".join(name for name in sorted(simulation.disks) if has_quorum(simulation, name, OWNERS, quorum))
 
 
-def test_quorums_follow_from_the_links_before_any_node_notices_them():
+def test_a_strict_quorum_needs_a_majority_of_the_owners():
     simulation = cluster(names=tuple("abcde"))
+
+    simulation.network.cut |= between("ad", "bce")
+
+    assert {coordinators(simulation, each) for each in get_args(Quorum)} == {"bce"}
+
+
+def test_sloppy_quorums_follow_from_the_links_before_any_node_notices_them():
+    simulation = cluster(names=tuple("abcde"), limits=SLOPPY)
 
     simulation.network.cut |= between("ad", "bce")
 
@@ -44,7 +53,7 @@ def test_quorums_follow_from_the_links_before_any_node_notices_them():
 
 @pytest.mark.parametrize(("is_in_layout", "expected"), [(False, "bc"), (True, "abcd")])
 def test_a_new_member_is_a_fallback_once_the_layout_includes_it(is_in_layout, expected):
-    simulation = cluster()
+    simulation = cluster(limits=SLOPPY)
     simulation.start("d", "a")
     simulation.run_until(lambda: all_own(simulation) if is_in_layout else simulation.all_see("abcd"))
 
@@ -55,7 +64,7 @@ def test_a_new_member_is_a_fallback_once_the_layout_includes_it(is_in_layout, ex
 
 @pytest.mark.parametrize(("leaving", "expected"), [("a", True), ("d", False)])
 def test_a_leaving_member_counts_only_as_an_owner(leaving, expected):
-    simulation = cluster(names=tuple("abcd"))
+    simulation = cluster(names=tuple("abcd"), limits=SLOPPY)
 
     simulation.network.cut |= between("ad", "bc")
 
@@ -139,11 +148,20 @@ def test_every_kind_of_call_is_checked_under_every_lasting_fault(fault):
 @pytest.mark.slow
 # The omitted kinds have their own faults.
 @pytest.mark.parametrize("kind", [kind for kind in RUNS if kind not in ("sequential", "latency", "accidents")])
-def test_every_kind_of_run_checks_availability(kind):
-    result = run(plan(1, "long-isolate", kind=kind))
+@pytest.mark.parametrize("sloppy", [False, True])
+def test_every_kind_of_run_checks_availability(kind, sloppy):
+    result = run(plan(1, "long-isolate", kind=kind, sloppy=sloppy))
 
     assert result.violations == []
     assert result.coverage["available puts"] > 0
+
+
+@pytest.mark.parametrize("nodes", [3, 4])
+def test_a_strict_put_leaves_a_hint_for_an_owner_that_is_down(nodes):
+    result = run(plan(1, "long-kill", kind="drops", nodes=nodes))
+
+    assert result.violations == []
+    assert result.coverage["puts whose hints were checked"] > 0
 
 
 def result_with_waiting_survivors():

@@ -13,6 +13,7 @@ from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.disk import SimulatedStore
 from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
+from zdynamo.simulation.run_base import choose_durability
 from zdynamo.simulation.runs import RandomRun, RunPlan, run, story
 
 PRINT_RUN = """
@@ -70,6 +71,15 @@ def test_only_the_selected_fault_kinds_are_injected() -> None:
 
     assert result.violations == []
     assert {fault.name for fault in result.faults} <= {"kill", "pause"}
+
+
+def test_most_seeds_use_the_default_quorums_and_durability() -> None:
+    plans = [RunPlan(seed=seed) for seed in range(1_000)]
+
+    settings = Counter((plan.is_sloppy, choose_durability(plan)) for plan in plans)
+
+    assert 700 <= settings[False, "always"] <= 800
+    assert min(settings[sloppy, each] for sloppy in (False, True) for each in ("always", "interval")) >= 50
 
 
 def _lose_two_disks(faults: FaultSchedule) -> ActiveFault:

@@ -5,8 +5,9 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from support.scenarios import cluster, owners, put, request_id
+from support.scenarios import SLOPPY, cluster, owners, put, request_id
 
+from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Done, Touch
 from zdynamo.simulation.checks.zones import AFTERMATH_MS, ZoneObserver
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
@@ -20,7 +21,7 @@ def cluster_with_a_far_owner():
 
     The nodes do not know their zones, so they let a near fallback complete the quorum.
     """
-    simulation = cluster(names=tuple("abcd"), partitions=4)
+    simulation = cluster(names=tuple("abcd"), partitions=4, limits=SLOPPY)
     near, far, dead = owners(simulation, b"key")
     simulation.zones = {name: {far: "y", dead: "z"}.get(name, "x") for name in "abcd"}
     simulation.network.round_trips_ms = {("x", "y"): 40}
@@ -58,6 +59,19 @@ def test_a_write_in_one_zone_is_excused_only_in_the_aftermath_of_a_fault():
     assert reported == [0, 0, 1]
 
 
+def test_no_fault_excuses_a_write_in_one_zone_if_the_run_has_strict_quorums():
+    simulation, near, far = cluster_with_a_far_owner()
+    simulation.limits = NodeLimits()  # The running nodes keep their sloppy quorums.
+    faults = FaultSchedule(simulation, Random(1), {}, losses=1)
+    observer = ZoneObserver(faults, Counter())
+    simulation.pause(far)
+    faults.log.append(FaultRecord("pause", far, simulation.time_ms))
+
+    put(simulation, near, b"key", b"value")
+
+    assert [each.promise for each in observer.violations] == ["two-zones"]
+
+
 def test_a_write_that_another_zone_has_stored_is_no_violation():
     simulation = cluster(partitions=4)
     simulation.zones = {"a": "x", "b": "y", "c": "z"}
@@ -87,7 +101,7 @@ def test_every_kind_of_run_survives_every_fault_of_a_site(kind):
 
 def test_a_write_on_one_machine_is_a_violation_even_if_all_others_are_down():
     """The nodes started with separate hosts, so they do not know that they share a machine."""
-    simulation = cluster(names=tuple("abcd"), partitions=4)
+    simulation = cluster(names=tuple("abcd"), partitions=4, limits=SLOPPY)
     survivor, second, third = owners(simulation, b"key")
     simulation.zones = simulation.machines = {name: {second: "y", third: "z"}.get(name, "x") for name in "abcd"}
     simulation.kill(second)

@@ -149,6 +149,13 @@ def test_invalid_arguments_are_a_one_line_error(
     assert complaint in stderr
 
 
+@pytest.mark.parametrize(("option", "kind"), [("--sloppy", "sloppy"), ("--no-sloppy", "strict")])
+def test_an_option_selects_the_quorums_of_every_run(option: str, kind: str, capsys: pytest.CaptureFixture[str]) -> None:
+    code = main(["simulate", "--seeds=6", "--consistency=sequential", "--nodes=3", "--seconds=1", option, "--json"])
+
+    assert (code, json.loads(capsys.readouterr().out)["sequential"][f"runs with {kind} quorums"]) == (0, 6)
+
+
 def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:
     plan = RunPlan(seed=7, nodes=5, faults=("kill", "pause"), seconds=20.0)
 
@@ -158,5 +165,7 @@ def test_the_rerun_command_runs_exactly_the_failed_seed() -> None:
     assert _command(RunPlan(seed=7), None) == "zdynamo simulate --seed 7 --seeds 1 --seconds 20"
     assert _command(RunPlan(seed=7, kind="linearizable"), None).endswith(" --consistency linearizable")
     assert _command(RunPlan(seed=7, kind="convergent"), None).endswith(" --consistency convergent")
+    assert _command(RunPlan(seed=7, sloppy=True), None).endswith(" --sloppy")
+    assert _command(RunPlan(seed=7, sloppy=False), None).endswith(" --no-sloppy")
     assert _command(RunPlan(seed=8), None).endswith(" --consistency eventual")
     assert _command(RunPlan(seed=5), None).endswith(" --consistency eventual")

@@ -141,7 +141,8 @@ class Probes:
         """Increment with an ID. Without one, the client must not repeat a request that a node may have received."""
         key = self._new_key()
         request = make_counter_add(key, COUNTED, amount=1, id="once")
-        return Probe(COUNTED, key, "write", ask(request, lambda done: answer_of(done, Modified).total == 1))
+        quorum: Quorum = "write" if self._simulation.limits.sloppy else "update"
+        return Probe(COUNTED, key, quorum, ask(request, lambda done: answer_of(done, Modified).total == 1))
 
     def _increment(self) -> Probe:
         key = self._new_key()
