@@ -129,3 +129,10 @@ def test_an_error_names_the_unreachable_owners(call, fault, after_ms):
 def test_a_linearizable_bucket_cannot_be_sloppy(zdynamo_simulation):
     with pytest.raises(errors.Refused, match=r"omit .* sloppy"):
         zdynamo_simulation.client().create_bucket("locks", consistency="linearizable", sloppy=True)
+
+
+@pytest.mark.parametrize("sloppy", [False, True])
+def test_a_configured_bucket_that_must_start_empty_is_created_with_its_choice(sloppy):
+    cluster = simulate(partitions=1, buckets={"b": {"conflict": "set", "sloppy": sloppy}})
+
+    assert [each.settings.sloppy for each in cluster.simulation.newest_layout.buckets] == [sloppy]
