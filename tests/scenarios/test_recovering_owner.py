@@ -19,9 +19,12 @@ def cluster_with_one_current_copy(**options):
     sim.wait_until_down("a")
     sim.start("a", empty=True)
     sim.run(3_000)
-    sim.pause("b")
     sim.start("c")
+    sim.simulation.tick_ms = 1
+    sim.run_until(lambda: sim.state("c", "b") == sim.state("c", "a") == "alive")
+    sim.pause("b")
     sim.run(500)
+    assert not any("c" in sim.replicas(key) for key in KEYS)
     return sim
 
 

@@ -8,6 +8,7 @@ from support.scenarios import NAMES, cluster, get, put, request_id, send_request
 from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
 from zdynamo.core.durability.schedule import FLUSH_INTERVAL_MS
+from zdynamo.core.replica.marks import FINAL_MS
 from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import Absent, ChangeBucket, ClientAnswer, Done, Put, Refused
 from zdynamo.protocol.layouts import LayoutPromise
@@ -247,7 +248,7 @@ def test_a_power_cut_loses_the_commit_whose_fsync_it_interrupts(durability: str,
     simulation.run(2_000)
     put(simulation, "a", b"reserves dots", b"", w=3)
     store = simulation.disks["a"].store
-    simulation.run(FLUSH_INTERVAL_MS)
+    simulation.run(FINAL_MS + FLUSH_INTERVAL_MS)
     store.durability = durability
 
     write(simulation, "a", answers, w=1)

@@ -72,6 +72,11 @@ class Store(Protocol):
     compaction: CompactionStatus
     damaged_stores: DamagedStores
 
+    @property
+    def has_staged(self) -> bool:
+        """True if the next commit has anything to write."""
+        ...
+
     def get(self, key: bytes) -> bytes | None: ...
 
     def prefetch(self, keys: Iterable[bytes]) -> None:

@@ -65,6 +65,7 @@ class Turn:
         self._effects: list[Effect] = []
         self._disk_space: DiskSpace = "enough"  # The last state that was logged.
         self._syncs = node.store.syncs
+        self._marks = node.marks
         self._held = HeldEffects(self._syncs, node.counters, node.generation_of)
 
     @property
@@ -96,6 +97,8 @@ class Turn:
 
     def end(self) -> Outgoing:
         """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
+        if self._syncs.now_ms >= self._marks.due_ms and self._node.store.has_staged:
+            self._marks.on_write()
         self._node.store.commit()
         effects, self._effects = self._effects, []
         if effects and self._syncs.is_running:

@@ -45,6 +45,10 @@ class StagingStore(ABC):
     def get(self, key: bytes) -> bytes | None:
         return self._staged[key] if key in self._staged else self._get(key)
 
+    @property
+    def has_staged(self) -> bool:
+        return bool(self._staged)
+
     def prefetch(self, keys: Iterable[bytes]) -> None:  # noqa: B027 (only an engine with a disk overrides it)
         """Ignore the announcement."""
 

@@ -20,8 +20,8 @@ from zdynamo.core.anti_entropy.runner import BACKOFF_MS, EXCHANGES_MAX
 from zdynamo.core.anti_entropy.scheduler import SESSION_INTERVAL_MS
 from zdynamo.core.events import Effect, LogEvent, Send, Tick, ViewChanged
 from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record, encode_record
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.merkle import BUILDING, UNKNOWN, digest, leaves_of
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key, storage_key
 from zdynamo.protocol.background import CompareHashes, CompareKeys, Hashes, LeafKeys, RecordsSwapped, SwapRecords

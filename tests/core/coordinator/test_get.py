@@ -6,7 +6,7 @@ from support.records import merged, sibling
 
 from zdynamo.core.events import Tick
 from zdynamo.core.records.record import encode_record
-from zdynamo.core.replica.recovery_causes import RecoveryCause
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Found, QuorumNotMet
 from zdynamo.protocol.peer import FetchReplica, ReplicaFetched, StoreReplica

@@ -12,7 +12,7 @@ from zdynamo.core.coordinator.plain_writes import BATCHED_VALUE_BYTES_MAX
 from zdynamo.core.events import FromClients
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import RECEIPT, Record, Sibling, VersionVector, decode_record, encode_record
-from zdynamo.core.replica.recovery_causes import RecoveryCause
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Vote
 from zdynamo.protocol.cluster import Bucket

@@ -9,8 +9,8 @@ from support.records import record
 from zdynamo.core.background.timing import RETRY_MS, SCAN_PAUSE_MS, TIMEOUT_MS
 from zdynamo.core.events import Effect, LogEvent, PeerUnreachable, Tick, ViewChanged
 from zdynamo.core.handoff.replay import SCAN_MAX, WINDOW, WINDOW_BYTES
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.hints import HintBacklog
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of_storage_key

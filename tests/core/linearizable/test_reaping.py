@@ -9,7 +9,7 @@ from support.records import merged, sibling
 
 from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import VersionVector
-from zdynamo.core.replica.recovery_causes import RecoveryCause
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.replica import NO_COPY
 from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import storage_key

@@ -14,8 +14,8 @@ from zdynamo.core.events import Now
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.hybrid_clock import HybridClock
 from zdynamo.core.records.record import EMPTY, decode_record
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.merkle import BUILDING, MerkleTree, digest, leaves_of
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.replica import NO_COPY, Replica
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.timers import Timers

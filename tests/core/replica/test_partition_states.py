@@ -5,8 +5,8 @@ from typing import get_args
 
 import pytest
 
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.partitions import CHANGES, Partition, State, Transfer
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.store import Store
 from zdynamo.storage.memory import MemoryStore
 

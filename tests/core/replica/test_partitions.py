@@ -4,8 +4,8 @@ import pytest
 from support.nodes import layout_changing, placement_owning, view
 from support.records import record
 
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.partitions import KEY, Partitions, Transfer
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.ring.layout import amended, at_rest, build_layout, with_reads_moved
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.store import Store

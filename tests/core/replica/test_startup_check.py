@@ -4,8 +4,8 @@ import pytest
 from msgspec import msgpack
 
 from zdynamo.core.records.dots import Dots
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica import startup_check
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.simulation.disk import SimulatedStore

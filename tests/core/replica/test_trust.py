@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 from support.nodes import PARTITIONS, LoneNode
 
+from zdynamo.core.recovery_causes import FORFEITS, Forfeit, RecoveryCause
 from zdynamo.core.replica.partitions import Partitions
-from zdynamo.core.replica.recovery_causes import RecoveryCause
-from zdynamo.core.replica.trust import FORFEITS, Forfeit
 from zdynamo.storage.memory import MemoryStore
 
 PAGE = Path(__file__).parents[3] / "docs" / "design" / "internals.md"

@@ -7,6 +7,7 @@ from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
 from zdynamo.core.events import Tick
 from zdynamo.core.transfer.progress import SpaceCheck, StallCheck
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
+from zdynamo.protocol.peer import Table
 
 STALL_MS = 60_000
 
@@ -75,6 +76,7 @@ def test_the_pause_after_a_rollback_ends_once_nothing_is_left_to_move():
 def test_a_sole_owner_reports_the_moving_partitions_that_it_has_yet_to_recover(is_recalling, lacking):
     joining = layout_changing("a", "abc")
     node = LoneNode(replace(view(layout=joining, took_over=True), is_recalling=is_recalling))
+    node.receive("b", Table((), joining, answer=False))
     node.step(Tick())
 
     ((_, status),) = sent(node.receive("b", LayoutStatusRequest(joining.number)), LayoutStatusResponse)

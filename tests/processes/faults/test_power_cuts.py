@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from fault_tests.faults.power import why_no_power_cuts
 
-from zdynamo.core.replica.recovery_causes import RecoveryCause
+from zdynamo.core.recovery_causes import RecoveryCause
 
 CHAOS = Path(__file__).parents[3] / "tools" / "chaos.py"
 PLAN = """

@@ -149,9 +149,9 @@ def test_a_copy_from_the_join_serves_no_strict_read_while_it_is_out_of_reach():
     sim.run(6_000)
     db = sim.client(via="a", deadline_ms=200)
 
-    with pytest.raises(QuorumNotMet):
+    with pytest.raises(Refused, match="start one of them"):
         db.get(KEYS[0], pr=2)
-    with pytest.raises(QuorumNotMet):
+    with pytest.raises(Refused, match="start one of them"):
         list(db.keys())
 
 

@@ -5,6 +5,7 @@ from the sending process, drops the frame and sends a Hello. A sender from anoth
 level, receives a Refusal.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from zdynamo.core.component import Component, Handlers
@@ -14,7 +15,18 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId, is_replaced
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.peer import Frame, Hello, IndirectPing, IndirectPong, PeerMessage, Ping, Pong, Refusal, Table
+from zdynamo.protocol.peer import (
+    Frame,
+    Hello,
+    IndirectPing,
+    IndirectPong,
+    Mark,
+    PeerMessage,
+    Ping,
+    Pong,
+    Refusal,
+    Table,
+)
 from zdynamo.protocol.refusals import RefusalCause
 
 HELLO_INTERVAL_MS = 100  # Minimum interval between repeated Hellos to one peer.
@@ -40,11 +52,12 @@ class Handshake:
 class Handshakes(Component):
     """The handshake state of every peer. Dropped frames are counted in `counters`."""
 
-    def __init__(self, step: Step, counters: dict[str, int]) -> None:
+    def __init__(self, step: Step, counters: dict[str, int], heard_mark: Callable[[NodeId], Mark | None]) -> None:
         super().__init__(step)
         self._by_peer: dict[NodeId, Handshake] = {}
         self._refused: dict[str, int] = {}  # The time of the last refusal, by sender.
         self._counters = counters
+        self._heard_mark = heard_mark
         self._generation = 0  # This node's generation in the Hellos that it has sent.
 
     def handlers(self) -> Handlers:
@@ -92,8 +105,9 @@ class Handshakes(Component):
         handshake.sent_at_ms = self._step.now_ms
         address = self._placement.members[peer].record.addresses.client
         hello = Hello(
-            view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level
-        )
+            view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level,
+            self._heard_mark(peer),
+        )  # fmt: skip
         return Send(peer, hello)
 
     def accept(self, frame: Frame, placement: Placement | None) -> tuple[tuple[PeerMessage, ...], list[Effect]]:

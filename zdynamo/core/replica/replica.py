@@ -30,11 +30,11 @@ from zdynamo.core.records.record import (
     uncovered,
 )
 from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, header_in, register_in, stamp_of
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
 from zdynamo.core.replica.partitions import Partition, Partitions
 from zdynamo.core.replica.quarantine import Quarantine
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement

@@ -5,7 +5,7 @@ mark. The store's generation is written before the membership's, so a lower one 
 start. A more recent copy is identified by its location. A killed process loses nothing, but a power cut can lose writes
 that were not fsynced. The engine itself reports a truncated log, and a power cut that left the boot ID unchanged.
 
-One case is not detected: a copy from after the last start that is restored in place, such as a disk snapshot.
+Only peers can detect a copy from after the last start that is restored in place, such as a snapshot (`marks.py`).
 """
 
 from collections.abc import Callable
@@ -13,8 +13,8 @@ from collections.abc import Callable
 from msgspec import Struct, msgpack
 
 from zdynamo.core.records.dots import COUNTER_KEY
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.damage import load_damage
-from zdynamo.core.replica.recovery_causes import RecoveryCause
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store, load_state
 
 KEY = OWN_KEYS + b"session"

@@ -1,59 +1,28 @@
-"""What a node may still trust: the state that each cause of a recovery forfeits.
+"""Applies the table of forfeits (`core/recovery_causes.py`) to the store, on the process thread."""
 
-`Trust.forfeit` applies the table on the process thread, and `ClusterState.forfeit` on the router thread. Each thread
-stores a cause before it acts on it, so a crash only repeats the work.
-"""
-
-from enum import Flag, auto
-
-from zdynamo.core.replica.recovery_causes import RecoveryCause
+from zdynamo.core.recovery_causes import FORFEITS, Forfeit, RecoveryCause
+from zdynamo.core.replica.marks import Marks
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.placement import Placement
 
 
-class Forfeit(Flag):
-    """The state that a node stops trusting, until its peers have restored it."""
-
-    NOTHING = 0
-    LAYOUT_VOTES = auto()  # Restored by a recall (`membership/layout_paxos.py`).
-    REGISTER_VOTES = auto()  # Restored by readmission and catch-up (`linearizable/catch_up.py`).
-    ROUNDS = auto()  # Restored by an owner's report (`handoff/eligibility.py`).
-    SETTLED_PARTITIONS = auto()  # Restored by transfers (`transfer/fetch.py`).
-    STORE = REGISTER_VOTES | ROUNDS | SETTLED_PARTITIONS
-    EVERYTHING = LAYOUT_VOTES | STORE
-
-
-FORFEITS = {
-    RecoveryCause.NONE: Forfeit.NOTHING,
-    RecoveryCause.REPLACED_MEMBER: Forfeit.EVERYTHING,
-    RecoveryCause.COPIED: Forfeit.EVERYTHING,
-    RecoveryCause.OLD_DIRECTORY: Forfeit.EVERYTHING,
-    # Layout votes are saved outside the store.
-    RecoveryCause.LOST_DISK: Forfeit.STORE,
-    RecoveryCause.OLD_STORE: Forfeit.STORE,
-    RecoveryCause.LOST_WRITES: Forfeit.STORE,
-    RecoveryCause.UNKNOWN: Forfeit.STORE,
-    RecoveryCause.POWER_CUT: Forfeit.SETTLED_PARTITIONS,  # Votes and rounds are fsynced under every setting.
-    RecoveryCause.DAMAGED: Forfeit.REGISTER_VOTES | Forfeit.SETTLED_PARTITIONS,  # Only in the lost key ranges.
-}
-
-
 class Trust:
     """Withdraws the trust in the store that the startup check or the membership has found unjustified."""
 
-    def __init__(self, replica: Replica, startup_check: StartupCheck) -> None:
+    def __init__(self, replica: Replica, startup_check: StartupCheck, marks: Marks) -> None:
         """Give up the votes that the startup check doubts. The rest needs a layout to name the owned partitions."""
         self._replica = replica
         self._startup_check = startup_check
-        if replica.votes.is_saved:
-            self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
+        self._marks = marks
+        self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
         if startup_check.gaps:
             self.forfeit(RecoveryCause.DAMAGED)
 
     def adopt(self, placement: Placement, before: Placement | None) -> RecoveryCause:
         """Apply a view. Return the cause if all owned partitions must now recover, or else NONE."""
         self._startup_check.record_generation(placement.view.me.generation)
+        has_missed_join = 0 < self._replica.partitions.layout < placement.view.missed_join
         cause = RecoveryCause.NONE
         if before is None or before.layout != placement.layout:
             cause = self._replica.adopt(placement, before)
@@ -61,6 +30,9 @@ class Trust:
         self._replica.votes.adopt(placement, before)
         if self._startup_check.record_stale_report(placement.view.old_copy):
             cause = RecoveryCause.OLD_DIRECTORY
+            self.forfeit(cause)
+        if has_missed_join:
+            cause = RecoveryCause.MISSED_JOIN
             self.forfeit(cause)
         return cause
 
@@ -73,6 +45,7 @@ class Trust:
                 votes.on_salvaged(gaps)
             else:
                 votes.reincarnate()
+                self._marks.forget()
         if Forfeit.SETTLED_PARTITIONS in forfeits:
             if gaps:
                 partitions.recover_gaps(gaps)
@@ -80,3 +53,8 @@ class Trust:
                 partitions.recover_owned(cause)
         if Forfeit.ROUNDS in forfeits:
             partitions.mark_rounds(lost=True)
+        if cause is RecoveryCause.MISSED_JOIN:  # Its rounds and terms may be higher than those of the real owners.
+            for partition in partitions.values():
+                partition.reset_round()
+                if votes.promised(partition.number):
+                    partition.quarantine(0, cause)

@@ -76,11 +76,6 @@ class Votes:
         return self._voter.voter_id
 
     @property
-    def is_saved(self) -> bool:
-        """True if the store has a voter ID, and so may have voted."""
-        return self._store.get(VOTER_KEY) is not None
-
-    @property
     def highest_term(self) -> int:
         return max((partition.promised for partition in self._partitions.values()), default=0)
 
@@ -205,7 +200,7 @@ class Votes:
         self._save_salvage()
         for number in self._partitions:
             self._mark(number, 0)
-        if self.is_saved:
+        if self._store.get(VOTER_KEY) is not None:
             self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
         if self._placement:
             self.adopt(self._placement, None)

@@ -1,6 +1,10 @@
-"""The causes for which a partition recovers."""
+"""What a node may still trust: the causes for which it recovers, and the state that each one forfeits.
 
-from enum import StrEnum
+`Trust.forfeit` applies the table on the process thread, and `ClusterState.forfeit` on the router thread. A cause is
+stored no later than its effects, so a crash only repeats the work.
+"""
+
+from enum import Flag, StrEnum, auto
 
 
 class RecoveryCause(StrEnum):
@@ -10,6 +14,7 @@ class RecoveryCause(StrEnum):
     LOST_DISK = "its disk was lost"
     OLD_STORE = "its store is an old copy"
     OLD_DIRECTORY = "its data folder is an old copy"
+    MISSED_JOIN = "it ran alone after other members had joined"
     COPIED = "its store was copied or moved: it may be an old copy"
     LOST_WRITES = "its store lost committed writes: check the disk"
     DAMAGED = "part of its store was damaged"
@@ -39,11 +44,39 @@ class RecoveryCause(StrEnum):
         return self not in (RecoveryCause.NONE, RecoveryCause.POWER_CUT)
 
 
+class Forfeit(Flag):
+    """The state that a node stops trusting, until its peers have restored it."""
+
+    NOTHING = 0
+    LAYOUT_VOTES = auto()  # Restored by a recall (`membership/layout_paxos.py`).
+    REGISTER_VOTES = auto()  # Restored by readmission and catch-up (`linearizable/catch_up.py`).
+    ROUNDS = auto()  # Restored by an owner's report (`handoff/eligibility.py`).
+    SETTLED_PARTITIONS = auto()  # Restored by transfers (`transfer/fetch.py`).
+    STORE = REGISTER_VOTES | ROUNDS | SETTLED_PARTITIONS
+    EVERYTHING = LAYOUT_VOTES | STORE
+
+
+FORFEITS = {
+    RecoveryCause.NONE: Forfeit.NOTHING,
+    RecoveryCause.REPLACED_MEMBER: Forfeit.EVERYTHING,
+    RecoveryCause.COPIED: Forfeit.EVERYTHING,
+    RecoveryCause.OLD_DIRECTORY: Forfeit.EVERYTHING,
+    RecoveryCause.MISSED_JOIN: Forfeit.EVERYTHING,  # It also disowns the rounds and registers that it made alone.
+    # Layout votes are saved outside the store.
+    RecoveryCause.LOST_DISK: Forfeit.STORE,
+    RecoveryCause.OLD_STORE: Forfeit.STORE,
+    RecoveryCause.LOST_WRITES: Forfeit.STORE,
+    RecoveryCause.UNKNOWN: Forfeit.STORE,
+    RecoveryCause.POWER_CUT: Forfeit.SETTLED_PARTITIONS,  # Votes and rounds are fsynced under every setting.
+    RecoveryCause.DAMAGED: Forfeit.REGISTER_VOTES | Forfeit.SETTLED_PARTITIONS,  # Only in the lost key ranges.
+}
+
 DESCRIPTIONS = {  # For notices and logs. No program depends on their wording.
     RecoveryCause.NONE: "",
     RecoveryCause.LOST_DISK: "its disk was lost",
     RecoveryCause.OLD_STORE: "its store is an old copy",
     RecoveryCause.OLD_DIRECTORY: "its data directory is an old copy",
+    RecoveryCause.MISSED_JOIN: "its data directory predates the other members",
     RecoveryCause.COPIED: "its store was copied or moved: it may be an old copy",
     RecoveryCause.LOST_WRITES: "its store lost committed writes: check the disk",
     RecoveryCause.DAMAGED: "part of its store was damaged",
