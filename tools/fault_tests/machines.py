@@ -77,7 +77,7 @@ def announce(cluster: GuestCluster, step: str) -> None:
 
 def run_scenarios(cluster: GuestCluster, options: Options) -> None:
     """Run the scenarios under load, and record the final values, also after a restore of any backup."""
-    cluster.recorder.add(history.Header("machines", options.seed, len(cluster.guests), has_default_quorums=True))
+    cluster.recorder.add(history.Header("machines", options.seed, len(cluster.guests), is_strict_by_default=True))
     with closing(LightLoad(cluster.addresses, cluster.recorder, options.seed)) as load:
         with load.running():
             for name in (name for name in SCENARIOS if name in options.only):
