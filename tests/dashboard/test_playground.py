@@ -173,7 +173,7 @@ def test_every_step_of_a_preset_shows_the_state_of_the_simulator(page, name):
 
 def test_playing_moves_messages_and_ends_with_the_lesson(page):
     choose(page, "sloppy-quorums")
-    press(page, "Sloppy quorum")
+    press(page, "Sloppy")
     page.locator("#steps li", has_text="sends the write").click()
     assert page.locator("#stage .flight").all_text_contents() == ["write + hint"] * 2
     assert page.inner_text("#lesson") == ""
