@@ -36,6 +36,9 @@ FORCE = Query("force", "If 1, drop the bucket even if it has keys.", most=1)
 T = TypeVar("T")
 Quorum = Annotated[int, Meta(ge=0, le=COPIES_MAX)]
 Duration = Annotated[str, Meta(description="A duration, such as `30m`.")]
+Sloppy = Annotated[
+    bool, Meta(description="Fallbacks count towards R and W, so reads can be stale. If unset, `quorum.sloppy` applies.")
+]
 Grouped = Annotated[bool, Meta(description="Keys that are equal up to their first slash are stored together.")]
 
 
@@ -46,7 +49,7 @@ class BucketSettings(Struct, forbid_unknown_fields=True):
     w: Quorum | UnsetType = UNSET
     pr: Quorum | UnsetType = UNSET
     pw: Quorum | UnsetType = UNSET
-    sloppy: bool | UnsetType = UNSET
+    sloppy: Sloppy | UnsetType = UNSET
     expiry_ms: Annotated[int, Meta(ge=0, le=TTL_MS_MAX)] | Duration | UnsetType = UNSET
     conflict: Annotated[str, Meta(description=CONFLICT_MODES)] | UnsetType = UNSET
 
