@@ -4,6 +4,8 @@ import pytest
 from support.scenarios import BUCKET, SLOPPY, cluster, get, owners, put, request_id, send_request, stored_values, values
 
 from zdynamo.protocol.client import Done, Found, Get, OutcomeUnknown, Put, QuorumNotMet
+from zdynamo.protocol.peer import ReplayHint, ReplicaStored
+from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import Simulation
 
 FIVE = ("a", "b", "c", "d", "e")
@@ -215,3 +217,27 @@ def test_a_put_leaves_a_hint_for_a_disconnected_owner_that_is_not_yet_marked_dow
     node = simulation.nodes["a"].node
     assert not node.placement.down
     assert [node.placement.name_of(target) for target in node.replica.hints.backlogs] == ["c"]
+
+
+def test_a_put_replaces_the_previous_value_although_its_coordinator_has_handed_off_its_copy() -> None:
+    simulation = cluster(names=FIVE[:4], partitions=2)
+    names = owners(simulation, b"key")
+    (bridge,) = simulation.nodes.keys() - names
+    put(simulation, names[0], b"key", b"old", w=3)
+    simulation.network.cut |= between(names, names)
+    simulation.run(5_000)
+    prompt: set[str] = set()
+
+    def delay_first_report(sender, messages):
+        if sender in prompt or not any(isinstance(each, ReplicaStored) and each.beyond for each in messages):
+            return 0
+        prompt.add(sender)
+        simulation.withheld = frozenset()
+        return 8_000  # The second replay of the hints overtakes the report.
+
+    simulation.withheld = frozenset({ReplayHint})
+    simulation.frame_filters.append(delay_first_report)
+    answer = send_request(simulation, bridge, Put(request_id(), "", 15_000, BUCKET, b"key", b"new", ""))
+
+    assert (type(answer), prompt) == (Done, set(names))
+    assert values(get(simulation, bridge, b"key")) == {b"new"}
