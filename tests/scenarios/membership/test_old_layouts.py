@@ -133,6 +133,20 @@ def test_a_copy_that_has_decided_as_many_layouts_as_the_cluster_is_ignored_and_s
     assert (values(sim), values(sim, "stock")) == ({None}, {"new"})
 
 
+def test_the_writes_of_a_stopped_fork_can_be_read_out_of_reach_of_the_cluster():
+    sim = with_busy_copy_of_the_single_node()
+    copy = sim.simulation.nodes["a"]
+    sim.client(beside="a").put_many(dict.fromkeys(KEYS, "only here"))
+    while layout_of(sim, "a").number < layout_of(sim, "b").number:
+        sim.client(beside="a").create_bucket(f"bucket-{layout_of(sim, 'a').number}", conflict="lww")
+    sim.heal()
+    sim.run_until(lambda: copy.failed == FORKED)
+
+    start_alone(sim, copy.disk)
+
+    assert values(sim, beside="a") == {"only here"}
+
+
 def test_a_snapshot_from_the_first_join_rolls_nothing_back():
     sim = start()
     begin_join(sim)
