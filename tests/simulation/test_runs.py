@@ -129,7 +129,7 @@ def test_a_node_rolled_back_as_its_leave_ends_must_stop_in_time(isolated_ms: int
     member = snapshot.kept.node
     simulation.kill("d")
     run.faults.up("d")
-    simulation.run_until(lambda: run.faults.is_known("d"))
+    simulation.run_until(lambda: run.faults.has_witness("d", snapshot.kept.generation + 1, 0))
     simulation.request("d", ChangeMember(bytes(16), "", member, "leave"), lambda _: None)
     simulation.tick_ms = 1
     simulation.run_until(lambda: any(member in view.removed for view in simulation.views))

@@ -42,7 +42,7 @@ class Marks(Component):
         self.due_ms = NEVER  # From this time, a commit with writes must call `on_write`.
         self._timer = timers.add(self.advance)
         self._generation = 0
-        self._latest = nonce % 2**62
+        self.latest = nonce % 2**62
         self._fsync = 0  # The fsync that covers the latest mark.
         self._durable = 0
 
@@ -96,8 +96,8 @@ class Marks(Component):
 
     def _stage_next(self) -> None:
         own = self._saved.own
-        self._latest += 1
-        own[self._generation] = self._latest
+        self.latest += 1
+        own[self._generation] = self.latest
         if len(own) > GENERATIONS_MAX:
             del own[min(own)]
         self._fsync = self._store.syncs.started + 1

@@ -119,7 +119,10 @@ class AvailabilityPhase:
         return True
 
     def _is_healthy(self) -> bool:
-        return self._until([cluster_invariants.one_view, cluster_invariants.settled, all_vote], PREPARED_MS)
+        audits: list[Audit] = [cluster_invariants.one_view, cluster_invariants.settled, all_vote]
+        if self._simulation.n == 2:  # A moving partition then needs every new owner, which `has_quorum` ignores.
+            audits.append(cluster_invariants.all_own)
+        return self._until(audits, PREPARED_MS)
 
     def _connect(self) -> None:
         """Create two external clients, which reach all nodes or only some, and two that are colocated with nodes."""

@@ -46,8 +46,7 @@ class SurvivorsPhase(AvailabilityPhase):
     def _check_survivors(self) -> None:
         simulation = self._simulation
         self.counts["runs with a node that stays down"] += 1
-        losses = (fault for fault in self._faults.data_losses_since(0) if fault.name not in POWER_CUTS)
-        victims = {name.rstrip("'") for fault in losses for name in fault.claims}  # `a'` is the replacement of `a`.
+        victims = self._faults.damaged
         self._without_data = {
             name for name, node in simulation.nodes.items() if name.rstrip("'") in victims and _lacks_data(node)
         }

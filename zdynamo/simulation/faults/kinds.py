@@ -8,6 +8,7 @@ from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
+from zdynamo.simulation.faults.copies import ISOLATED_COPY, isolated_copy
 from zdynamo.simulation.faults.members import JOINING, MEMBER_KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import OneWayLink, between
@@ -324,21 +325,27 @@ def _stale_directory(faults: FaultSchedule) -> ActiveFault:
 
 
 def _snapshot(faults: FaultSchedule) -> ActiveFault:
-    """Revert a machine, and often its clock, to before its node's last start.
+    """Revert a machine, and often its clock, to a snapshot from before or after its node's last start.
 
-    Only peers can detect this. Until they do, the node treats its missing and stale records as authoritative, so this
-    fault excludes network disturbances. [exemption: recent-snapshot] [exemption: reverted-node]
+    Only peers that have heard of a later state can detect this. Until they do, the node treats its missing and stale
+    records as authoritative, so this fault excludes network disturbances.
+    [exemption: recent-snapshot] [exemption: reverted-node]
     """
     name = faults.victim()
     faults.claim(f"clock of {name}", *DISTURBANCES)
     simulation, began_ms = faults.simulation, faults.simulation.time_ms
     at_ms, snapshot = faults.backup(name, snapshot=True)
-    simulation.kill(name)
-    faults.up(name)
+    generation, mark = simulation.disks[name].kept.generation, simulation.nodes[name].node.marks.latest
+    if faults.random.choice((True, False)):
+        simulation.kill(name)
+        faults.up(name)
 
     def revert() -> None:
-        if not faults.may_lose() or not faults.is_known(name):
+        if name not in simulation.nodes or not faults.may_lose() or not faults.has_witness(name, generation, mark):
             return
+        faults.coverage["snapshots since the last start"] += (
+            snapshot.kept.generation == simulation.disks[name].kept.generation
+        )
         simulation.revert_disk(name, snapshot)
         if faults.random.random() < 0.5:
             set_clock(faults, name, began_ms - simulation.time_ms)
@@ -386,6 +393,7 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "unreadable-range": _unreadable_range,
     "lost-disk": _lost_disk,
     "old-copy": _stale_directory,
+    ISOLATED_COPY: isolated_copy,
     "snapshot": _snapshot,
     "skew": partial(one_clock, offsets_ms=(-200, -50, 50, 200), for_ms=(1_000, 10_000)),
     "jump": partial(one_clock, offsets_ms=(-3_600_000, -5_000, -600, 600, 5_000, 3_600_000), for_ms=(100, 8_000)),

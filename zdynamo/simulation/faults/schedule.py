@@ -7,6 +7,7 @@ or a power cut, therefore starts only while fewer than W-1 nodes are down, losin
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from random import Random
 
 from msgspec import Struct
@@ -21,11 +22,11 @@ from zdynamo.simulation.simulator import Simulation
 
 LANES = 2  # Concurrent faults.
 POLL_MS = 500  # Interval between checks for nodes that stopped themselves.
-EARLY_RATIO = 0.3  # The share of the bootstrap node's backups that date from the first layout.
+EARLIER_RATIO = 0.3  # The share of a node's backups that are one of its earlier copies, if it has any.
 RETRY_MS = 200  # Delay before a lane retries after a skipped fault.
 DATA_LOSSES = {  # The faults that can destroy a committed write on some disk.
     *("outage", "remove", "replace", "replaced-wakes", "site-loss", "lost-disk", "vote-and-lose-disk", "lost-majority"),
-    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "join-copy", "snapshot"),
+    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "isolated-copy", "snapshot"),
 }
 
 End = Callable[[], None]
@@ -78,8 +79,7 @@ class FaultSchedule:
         self.down: set[str] = set()  # kept down by a fault
         self.reversions: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
         self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
-        self.early: dict[str, tuple[int, Disk]] = {}  # Disk snapshots taken under the first layout, with their times.
-        self.join_copy: FaultKind | None = None  # Starts a copy that a node made while the cluster grew.
+        self._copies: dict[tuple[str, str, NodeId], list[tuple[int, Disk]]] = {}
         self.wrote_alone: set[str] = set()  # Zones that have acknowledged a write without another zone.
         self._kinds = list(kinds.items())  # A kind that is listed several times is more frequent.
         self.losses = losses
@@ -180,20 +180,22 @@ class FaultSchedule:
         self.simulation.at(self.simulation.time_ms + after_ms, once)
 
     def backup(self, name: str, *, snapshot: bool = False) -> tuple[int, Disk]:
-        """Copy a node's disk as it is now, or sometimes as it was at bootstrap. Return that time and the copy."""
+        """Copy a node's disk as it is now, or sometimes as it was earlier. Return that time and the copy."""
         at_ms, disk = self.simulation.time_ms, self.simulation.disks[name]
-        if name in self.early and self.random.random() < EARLY_RATIO:
-            at_ms, disk = self.early[name]
+        if self.copies_of(name) and self.random.random() < EARLIER_RATIO:
+            at_ms, disk = self.random.choice(self.copies_of(name))
         return at_ms, disk.copy(snapshot=snapshot)
 
-    def is_known(self, name: str) -> bool:
-        """Return True if another node, running and not paused, has learned of the named node's latest start."""
-        views = {node.name: node.view for node in self.simulation.nodes.values() if node.view and not node.paused}
-        if name not in views:
-            return False
-        me = views.pop(name).me
-        known = (member.record for view in views.values() for member in view.members)
-        return any((record.id, record.generation) == (me.id, me.generation) for record in known)
+    def copies_of(self, name: str) -> list[tuple[int, Disk]]:
+        """Return the list of a node's earlier snapshots and their times, under its present cluster and member ID."""
+        kept = self.simulation.disks[name].kept
+        return self._copies.setdefault((name, kept.cluster, kept.node), [])
+
+    def has_witness(self, name: str, generation: int, mark: int) -> bool:
+        """Return True if a running node that is not paused has heard a later generation or mark of the named node."""
+        member = self.simulation.disks[name].kept.node
+        running = (each.node for each in self.simulation.nodes.values() if not each.paused)
+        return any(node.marks.heard.get(member, ()) > (generation, mark) for node in running)
 
     def claim(self, *names: str) -> None:
         """Reserve resources for the duration of the starting fault. Raises FaultSkipped if any is already claimed."""
@@ -250,6 +252,12 @@ class FaultSchedule:
         """Return the faults that can destroy data, and that ended at or after the given time."""
         return [fault for fault in self.log if fault.name in DATA_LOSSES and fault.end_ms >= begin_ms]
 
+    @property
+    def damaged(self) -> set[str]:
+        """The nodes that may have lost fsynced data. A replacement, such as `a'`, is listed as its predecessor."""
+        losses = (fault for fault in self.data_losses_since(0) if fault.name != "power-cut")
+        return {name.rstrip("'") for fault in losses for name in fault.claims}
+
     def span(self, low_ms: int, high_ms: int) -> int:
         return int(self.random.randint(low_ms, high_ms) * self.pace)
 
@@ -271,6 +279,11 @@ class FaultSchedule:
             record.end_ms = self.simulation.time_ms
 
         return active.for_ms, end
+
+    def attempt(self, name: str, kind: FaultKind) -> None:
+        """Inject a fault for its usual duration, unless it is skipped."""
+        with suppress(FaultSkipped):
+            self.later(*self.inject(name, kind))
 
     def _next(self) -> None:
         """Start a random fault, or retry later if that fault is skipped."""

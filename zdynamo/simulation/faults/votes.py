@@ -86,15 +86,19 @@ def _stalled_blackout(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(f"all disks but {', '.join(fast)}", STALLED_BLACKOUT_MS, partial(faults.up_all, fast))
 
 
-def _lose_majority(faults: FaultSchedule) -> ActiveFault:
-    """Erase as many disks as form a majority of owners. The affected partitions must refuse requests."""
-    simulation, count = faults.simulation, faults.simulation.n // 2 + 1
-    if len(simulation.nodes) <= count or faults.random.random() >= LOST_MAJORITY_RATIO:
+def lose_majority(faults: FaultSchedule, ratio: float = LOST_MAJORITY_RATIO) -> ActiveFault:
+    """Erase a majority of owners, which may be a sole owner. The affected partitions must refuse requests."""
+    simulation, layout = faults.simulation, faults.simulation.newest_layout
+    voters = layout.voters if layout else set()
+    owners = sorted(name for name, node in simulation.nodes.items() if node.disk.kept.node in voters)
+    count = min(simulation.n, len(voters)) // 2 + 1
+    if len(owners) < count or faults.random.random() >= ratio:
         raise FaultSkipped
-    names = faults.random.sample(sorted(simulation.nodes), count)
-    if not any(node.view for name, node in simulation.nodes.items() if name not in names):
+    names = faults.random.sample(owners, count)
+    if not any(node.disk.kept.cluster for name, node in simulation.nodes.items() if name not in names):
         raise FaultSkipped  # The others have yet to rejoin, so all copies would be lost. [exemption: lost-copies]
     faults.claim(*names)
+    faults.coverage["sole owners erased"] += count == 1
     for name in names:
         faults.kill(name, losing=True)
         simulation.disks[name] = simulation.make_disk(name)
@@ -117,5 +121,5 @@ VOTE_KINDS: dict[str, FaultKind] = {
     "stall-accept": _stall_accepts,
     "vote-and-lose-disk": _lose_disk_after_vote,
     **BLACKOUTS,
-    LOST_MAJORITY: _lose_majority,
+    LOST_MAJORITY: lose_majority,
 }
