@@ -67,7 +67,8 @@ class Session:
         buckets = (each.settings for each in simulation.buckets if isinstance(each, ClusterBucket))
         self._has_strict_buckets = not limits.sloppy or any(bucket.pw for bucket in buckets)
         self._is_strict = is_careful or random.random() < 0.5  # A delete has no such option.
-        self._pr, self._pw = (limits.r, limits.w) if self._is_strict and not self._has_strict_buckets else (None, None)
+        self._pr = limits.r if self._is_strict and not self._has_strict_buckets else None
+        self._pw = limits.w if self._pr else None
         self._actions: dict[Callable[[], Steps], int] = {
             self._increment: 12,
             self._increment_with_id: 6,
