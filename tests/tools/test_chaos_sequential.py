@@ -1,10 +1,14 @@
 """The sequential workload of the chaos tool, and its verdicts."""
 
+import re
+from types import SimpleNamespace
+
 import pytest
 from fault_tests.chaos import Options, load_plan, run
 from fault_tests.experiment.history import BALANCER, FaultRecord, SequentialCall, SequentialHeader
 from fault_tests.experiment.plan import Plan, PlanError, SequentialPlan, check
 from fault_tests.experiment.verdict import judge
+from fault_tests.workloads.balanced_workers import _configuration
 
 
 def call(kind, value="", *, bucket="default", key="k", **fields):
@@ -132,3 +136,12 @@ def test_real_nodes_return_the_last_write_and_the_saved_history_agrees(tmp_path)
     assert verdict.sequential.writes >= 4_000
     assert verdict.sequential.succeeded.keys() >= {"put with context", "delete", "update", "touch", "expire", "modify"}
     assert run(Options(check=history)).sequential == verdict.sequential
+
+
+def test_the_shipped_balancer_configuration_gets_the_ports_and_nodes_of_the_run():
+    node = SimpleNamespace(name="a", host="127.0.0.2", redis_port=3, http="http://127.0.0.2:4")
+
+    text = _configuration(SimpleNamespace(children=[node]), http_port=2, redis_port=1)
+
+    addresses = re.findall(r"(?m)^ +(?:bind|server \w+) (\S+)", text)
+    assert addresses == ["127.0.0.1:1", "127.0.0.2:3", "127.0.0.1:2", "127.0.0.2:4"]

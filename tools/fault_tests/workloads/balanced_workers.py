@@ -98,5 +98,5 @@ def _configuration(cluster: ChaosCluster, *, http_port: int, redis_port: int) ->
     text = re.sub(r"(?m)^ +server .*\n", "", CONFIG.read_text())
     redis = "".join(f"\n    server {each.name} {each.host}:{each.redis_port}" for each in cluster.children)
     http = "".join(f"\n    server {each.name} {each.http.removeprefix('http://')}" for each in cluster.children)
-    text = text.replace("bind :6379", f"bind 127.0.0.1:{redis_port}{redis}")
-    return text.replace("bind :7480", f"bind 127.0.0.1:{http_port}{http}")
+    text = text.replace("bind 127.0.0.1:6379", f"bind 127.0.0.1:{redis_port}{redis}")
+    return text.replace("bind 127.0.0.1:7480", f"bind 127.0.0.1:{http_port}{http}")
