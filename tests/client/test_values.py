@@ -123,17 +123,14 @@ def test_the_siblings_error_states_the_remedy():
     assert Value(["a"], b"").value == "a"
 
 
-def test_siblings_found_names_the_command_that_keeps_the_latest_write():
+def test_siblings_found_recommends_a_linearizable_bucket_and_not_one_that_loses_writes():
     db = simulate(nodes=1, partitions=1).client()
-    db.create_bucket("carts")
-    commands = []
+    context = db.put("k", 0)
+    db.put("k", 1, context=context)
+    db.put("k", 2, context=context)
 
-    for bucket in ("carts", "my pages"):
-        context = db.get("k", bucket=bucket).context
-        db.put("k", 1, bucket=bucket, context=context)
-        db.put("k", 2, bucket=bucket, context=context)
-        with pytest.raises(SiblingsFound, match="pass a resolver") as raised:
-            _ = db.get("k", bucket=bucket).value
-        commands.append(str(raised.value).rpartition(": ")[2])
+    with pytest.raises(SiblingsFound, match="pass a resolver") as raised:
+        db.update("k", lambda count: count + 1)
 
-    assert commands == ["zdynamo bucket set carts --conflict lww", "zdynamo bucket create 'my pages' --conflict lww"]
+    assert str(raised.value).endswith("zdynamo bucket create NAME --consistency linearizable")
+    assert "lww" not in str(raised.value)

@@ -2,6 +2,7 @@
 
 import pytest
 from support.nodes import (
+    A_FIRST,
     PARTITIONS,
     WALL_MS,
     LoneNode,
@@ -53,7 +54,7 @@ NEWER = record_of(sibling(3))
 
 def node_with(disk_space: DiskSpace, held: bytes = VALUE) -> LoneNode:
     """Return an owner with a record under `KEY`. Its store fails the test on a write without free space."""
-    node = LoneNode(store=SimulatedStore())
+    node = LoneNode(view(layout=A_FIRST), store=SimulatedStore())
     node.receive("b", StoreReplica(0, 1000, 1, 0, KEY, held))
     node.receive("b", StoreReplica(0, 1000, 1, 0, node.key(b"k"), held))
     node.store.disk_space = disk_space

@@ -18,8 +18,8 @@ HOUR_MS = 3_600_000
 MAXIMUM = "merge:zdynamo.merge:maximum"
 
 
-def start(seed=0):
-    return simulate(seed=seed, partitions=4, buckets={LATEST: {"conflict": "lww"}})
+def start(seed=0, **settings):
+    return simulate(seed=seed, partitions=4, buckets={LATEST: {"conflict": "lww"}}, **settings)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -27,8 +27,9 @@ def test_racing_calls_end_as_one_of_their_orders_would(seed):
     cluster = start(seed)
     races = Races(cluster.simulation, Random(seed))
 
-    races.begin()
-    cluster.run_until(lambda: not any(races.scripts.finished(cluster.simulation)))
+    for begin in (races.begin, races.begin_claims):
+        begin()
+        cluster.run_until(lambda: not any(races.scripts.finished(cluster.simulation)))
 
     assert races.violations == []
     assert races.coverage["races of two successful calls"] > races.coverage["races"] / 2
@@ -36,12 +37,12 @@ def test_racing_calls_end_as_one_of_their_orders_would(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("requests_max", "has_excuses"), [(1, True), (1_000, False)])
-def test_a_low_request_limit_excuses_only_a_race_with_a_refused_write(monkeypatch, requests_max, has_excuses):
+def test_a_low_request_limit_excuses_only_a_sloppy_race_with_a_refused_write(monkeypatch, requests_max, has_excuses):
     monkeypatch.setattr("zdynamo.simulation.eventual.races.LATE_RATIO", 0)
     calls = (Racer.shorten, Racer.delete)
     monkeypatch.setitem(RESULTS_AFTER_DELAY, calls, RESULTS[calls] + RESULTS_AFTER_DELAY[calls])
     monkeypatch.setitem(RESULTS, calls, [])  # Every race of these calls now needs the exemption.
-    cluster = start()
+    cluster = start(sloppy=True)
     cluster.simulation.limits = replace(cluster.simulation.limits, requests_max=requests_max)
     for name in cluster.names:
         cluster.stop(name)
@@ -76,7 +77,7 @@ def race(cluster, calls, random):
 
 @pytest.mark.parametrize("seed", range(4))
 def test_a_write_that_keeps_the_ttl_keeps_an_extension_that_another_node_coordinates(seed):
-    cluster, random = start(seed), Random(seed)
+    cluster, random = start(seed, sloppy=True), Random(seed)  # A strict bucket would have one coordinator.
     db, other = (cluster.client(via=name) for name in "ab")
     bucket = LATEST if seed % 2 else "default"
     now_ms = other.topology().wall_ms

@@ -18,6 +18,7 @@ from support.scenarios import (
     values,
 )
 
+from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import Absent, Delete, Done, Found, Put
 from zdynamo.simulation.simulator import Simulation
 
@@ -219,7 +220,7 @@ def test_a_put_retried_through_a_lagging_coordinator_leaves_one_value() -> None:
 
 @pytest.mark.parametrize("condition", ["", "absent"])
 def test_the_context_of_a_late_put_retry_does_not_cover_a_later_write(condition: str) -> None:
-    simulation = cluster()
+    simulation = cluster(limits=NodeLimits(sloppy=bool(condition)))  # Otherwise such a retry has an unknown outcome.
     request = request_id()
     put(simulation, "a", KEY, b"mine", request=request, attempt=2, condition=condition)
     seen = get(simulation, "b", KEY)

@@ -3,10 +3,11 @@
 from itertools import permutations
 
 import pytest
+from support.scenarios import send_request
 
 from zdynamo import DELETE
 from zdynamo.client.api.bulk_delete import CLOCK_WAIT_MS
-from zdynamo.protocol.client import Delete, Modify, Put, SurveyKeys, Touch
+from zdynamo.protocol.client import Delete, Modify, OutcomeUnknown, Put, QuorumNotMet, SurveyKeys, Touch
 from zdynamo.protocol.peer import Forward
 from zdynamo.testkit import simulate
 
@@ -215,6 +216,28 @@ def test_a_late_attempt_does_not_restart_its_own_ttl(write, late):
     scene.connections.resume(link)
 
     assert scene.final().expires_ms == expires_ms
+
+
+@either_attempt
+def test_a_late_attempt_at_a_recovering_owner_does_not_restore_a_deleted_key(late):
+    cluster = simulate(partitions=1, without=("hinted_handoff", "read_repair"))
+    attempts = [Put(bytes(16), "", 5_000, "default", KEY.encode(), b"old", "", attempt=number) for number in (1, 2, 3)]
+    cluster.isolate("a")
+    send_request(cluster.simulation, "b", attempts[1])
+    cluster.client(via="b").delete(KEY)
+    cluster.kill("c")
+    cluster.heal()
+    cluster.cut("b", "a")
+    cluster.cut("b", "c")
+    cluster.start("c", empty=True)  # Only b knows of the call and of the delete.
+    cluster.run(3_000)
+
+    answer = send_request(cluster.simulation, "c", attempts[0 if late == "first" else 2])
+    cluster.heal()
+    cluster.wait_until_ready()
+
+    assert type(answer) in (OutcomeUnknown, QuorumNotMet)
+    assert not cluster.client().get(KEY, r=3).exists
 
 
 @either_attempt

@@ -3,7 +3,7 @@
 import pytest
 
 from zdynamo.core.records.record import Record, VersionVector, join
-from zdynamo.errors import ConditionFailed
+from zdynamo.errors import ConditionFailed, RequestError
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Delete, Get, ListKeys, Put, Touch, digest_of_result
 from zdynamo.testkit import simulate
@@ -150,3 +150,16 @@ def test_the_documented_procedure_resets_the_clock_of_a_key(conflict, write):
 
     assert bucket.get("key").value == 7
     assert [len(replica.clock) for replica in sim.client().explain("key", bucket="old").replicas] == [1, 1, 1]
+
+
+def test_a_delete_is_refused_while_no_reachable_owner_has_the_version_of_its_short_context():
+    sim = with_old_key(without=("hinted_handoff", "read_repair", "anti_entropy"))
+    sim.isolate("a")
+    context = sim.client(via="a").put("key", "new", w=1)  # As a get returns it before other owners have the value.
+    db = sim.client(via="b", deadline_ms=1_000)
+
+    with pytest.raises(RequestError, match="get the key again"):
+        db.delete("key", context=context)
+    db.delete("key", context=db.get("key").context)
+
+    assert not db.get("key").exists

@@ -126,6 +126,9 @@ def layout_owned_by(*partitions: Sequence[NodeId], number: int = 1) -> Layout:
     return build_layout(number, "rest", tuple(LayoutMember(id, "", 1) for id in ids), places)
 
 
+A_FIRST = layout_owned_by(*["abc"] * PARTITIONS)  # Node a coordinates the writes that read first.
+
+
 def view(
     me: str = "a",
     others: str = "bc",
@@ -203,6 +206,8 @@ class LoneNode:
         for other in self.view.members:
             if other.record.id != self.view.me.id:
                 self.receive(other.record.id, self.hello(other.record.id))
+            if other.state == "down":  # Its handshake was long ago.
+                self.node._peer_timeouts.heard_at_ms.pop(other.record.id, None)
 
     @property
     def now(self) -> Now:

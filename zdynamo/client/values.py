@@ -101,7 +101,7 @@ class Value(Struct, Generic[V, N], frozen=True):
 
 def no_resolver(siblings: list[Any]) -> NoReturn:
     """Raise SiblingsFound. This is the default resolver."""
-    raise siblings_found(len(siblings), lww_command="create NAME")
+    raise siblings_found(len(siblings))
 
 
 def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:

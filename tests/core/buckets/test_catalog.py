@@ -1,7 +1,7 @@
 """Bucket settings: a request overrides its bucket, which overrides the cluster."""
 
 import pytest
-from support.nodes import LoneNode, delete, get, put, responses, sent, view
+from support.nodes import A_FIRST, LoneNode, delete, get, put, responses, sent, view
 
 from zdynamo.core.buckets.catalog import UNCONFIGURED_MAX, Buckets, table_digest
 from zdynamo.core.buckets.types import LAST_WRITE_WINS
@@ -32,7 +32,7 @@ def copies_until_done(request: Put) -> int:
 
 def replicas_until_absent(request: Get | Delete) -> int:
     """Return the number of empty responses after which a read completes."""
-    node = LoneNode(buckets=TABLE)
+    node = LoneNode(view(layout=A_FIRST), buckets=TABLE)
     effects = node.submit(request)
     if responses(effects):
         return 1

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 from support.fallbacks import NodeOfFive
-from support.nodes import LoneNode, delete, put, request_id, responses, sent
+from support.nodes import A_FIRST, LoneNode, delete, put, request_id, responses, sent, view
 from support.records import record
 
 from zdynamo.core.coordinator.selection.writes import NEWLY_LINEARIZABLE
@@ -21,7 +21,7 @@ def make_linearizable(node):
 
 
 def test_a_delete_that_was_still_reading_is_refused():
-    node = LoneNode()
+    node = LoneNode(view(layout=A_FIRST))
     (owner, fetch), *_ = sent(node.submit(delete(1)), FetchReplica)
     make_linearizable(node)
 

@@ -1,4 +1,4 @@
-"""Conditional puts check their condition against R replicas. They are optimistic, not linearizable."""
+"""Conditional puts check their condition against R replicas. `test_competitors.py` has their races."""
 
 import pytest
 from support.nodes import (
@@ -206,8 +206,8 @@ def test_a_retry_of_a_written_put_succeeds_and_stores_its_receipt() -> None:
     assert [type(answer) for answer in responses(done)] == [Done]
 
 
-def test_the_context_of_a_retry_does_not_cover_what_its_writer_has_not_seen() -> None:
-    node = owner()
+def test_the_context_of_a_sloppy_retry_does_not_cover_what_its_writer_has_not_seen() -> None:
+    node = owner(buckets=(Bucket("default", sloppy=True),))
     mine, concurrent = sibling(1, number=5), sibling(2, 3)
 
     begun = node.submit(if_absent(5, attempt=2))
@@ -246,8 +246,8 @@ def test_a_conditional_put_uses_the_r_of_its_bucket() -> None:
     assert [type(answer) for answer in responses(first) + responses(second)] == [Done, ConditionFailed]
 
 
-def test_a_conditional_put_does_not_supersede_siblings_that_it_did_not_read() -> None:
-    node = owner()
+def test_a_sloppy_conditional_put_does_not_supersede_siblings_that_it_did_not_read() -> None:
+    node = owner(buckets=(Bucket("default", sloppy=True),))
     begun = node.submit(if_absent(1))
     written = node.receive("b", fetched(begun, EMPTY))
 
@@ -310,8 +310,16 @@ def test_an_owner_coordinates_a_conditional_put_if_the_preceding_owners_are_down
     assert sent(owner("bac", down="b").submit(if_absent(1)), FetchReplica)
 
 
-def test_an_owner_does_not_forward_a_forwarded_conditional_put_again():
-    assert sent(owner("bac").receive("c", Forward(7, 1000, 1, if_absent(1))), FetchReplica)
+@pytest.mark.parametrize(
+    ("sender", "hops", "attempt", "is_relayed"),
+    [("c", 1, 1, True), ("c", 1, 2, False), ("c", 2, 1, False), ("b", 1, 1, False)],
+    ids=["first attempt", "retry", "already relayed", "from the first owner"],
+)
+def test_an_owner_relays_only_a_first_attempt_to_the_first_owner(sender, hops, attempt, is_relayed):
+    effects = owner("bac").receive(sender, Forward(7, 1000, hops, if_absent(1, attempt=attempt)))
+
+    assert [to for to, _ in sent(effects, Forward)] == ["b"] * is_relayed
+    assert bool(sent(effects, FetchReplica)) != is_relayed
 
 
 def test_an_owner_takes_over_from_an_unresponsive_first_owner_within_a_short_deadline():

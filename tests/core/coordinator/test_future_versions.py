@@ -1,7 +1,7 @@
 """Under last-write-wins, a write replaces a version that its read has missed and a wrong clock has dated ahead."""
 
 import pytest
-from support.nodes import WALL_MS, LoneNode, delete, get, put, responses, touch, view
+from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, layout_owned_by, put, responses, touch, view
 
 from zdynamo.core.events import Send
 from zdynamo.protocol.client import KEEP_TTL, Absent
@@ -14,7 +14,10 @@ BUCKETS = (Bucket("lww", conflict="lww"),)
 
 def owners():
     """Return three owners, of which the last has a clock that is half an hour ahead."""
-    a, b, c = (LoneNode(view(me=name, others="abc".replace(name, "")), buckets=BUCKETS) for name in "abc")
+    views = [
+        view(order[0], order[1:], layout=layout_owned_by(*[order] * PARTITIONS)) for order in ("abc", "bca", "cab")
+    ]
+    a, b, c = (LoneNode(each, buckets=BUCKETS) for each in views)  # Each is its own first owner, and forwards nothing.
     c.wall_ms += HOUR_MS // 2
     c.monotonic_ms += HOUR_MS // 2  # The node would ignore a step of its wall clock alone.
     return a, b, c

@@ -320,6 +320,7 @@ def test_pr_1_requires_r_settled_owners() -> None:
 def test_a_read_before_a_write_requires_settled_owners(request_: Delete) -> None:
     """An empty fallback proves nothing, and the write could supersede an unseen value."""
     node = NodeOfFive(down=2)
+    node.monotonic_ms += 1_000  # The last messages of those owners are no longer recent.
 
     effects = node.submit(type(request_)(**{**_fields(request_), "key": node.name}))
 

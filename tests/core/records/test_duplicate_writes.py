@@ -4,7 +4,7 @@ from collections.abc import Callable
 from itertools import count
 
 import pytest
-from support.nodes import LoneNode, delete, get, put, responses, sent, view
+from support.nodes import A_FIRST, LoneNode, delete, get, put, responses, sent, view
 from support.tombstones import index_of
 
 from zdynamo.protocol.client import Absent, Done, Found
@@ -127,7 +127,7 @@ def test_a_late_attempt_of_a_delete_keeps_later_writes() -> None:
 
 
 def test_a_delete_reads_from_settled_owners() -> None:
-    node = LoneNode()
+    node = LoneNode(view(layout=A_FIRST))
     begun = node.submit(delete(next(numbers), KEY))
     number = sent(begun, FetchReplica)[0][1].request  # type: ignore[attr-defined]
 

@@ -1,6 +1,5 @@
 """The resolvers that apply a bucket's merge function to siblings."""
 
-import shlex
 from functools import reduce
 from typing import Any
 
@@ -24,8 +23,7 @@ class FixedResolver(Struct, frozen=True):
         """Merge the siblings. Raises: SiblingsFound if the bucket has no merge function; MergeFunctionError."""
         function = self.load_function()
         if function is None:
-            subcommand = "set" if self.conflict else "create"
-            raise siblings_found(len(siblings), lww_command=f"{subcommand} {shlex.quote(self.bucket)}")
+            raise siblings_found(len(siblings))
         try:
             return reduce(function, siblings)
         except Exception as error:  # The merge function is user code.
@@ -65,9 +63,9 @@ class BucketResolver(Struct, frozen=True):
         return self.driver.newest_topology is not None and self.fixed().conflict != "lww"
 
 
-def siblings_found(count: int, *, lww_command: str) -> SiblingsFound:
-    """Return the error for unmerged siblings. `lww_command` is the `bucket` subcommand with the bucket's name."""
+def siblings_found(count: int) -> SiblingsFound:
+    """Return the error for unmerged siblings."""
     return SiblingsFound(
         f"{count} siblings from concurrent writes: merge .siblings and put the result with context=found.context, "
-        f"pass a resolver, or keep the latest write: zdynamo bucket {lww_command} --conflict lww"
+        "pass a resolver, or use a bucket that has no siblings: zdynamo bucket create NAME --consistency linearizable"
     )

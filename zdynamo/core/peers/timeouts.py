@@ -77,6 +77,10 @@ class PeerTimeouts(Component):
         self._timeouts.pop(peer, None)
         return True
 
+    def is_late(self, peer: NodeId) -> bool:
+        """Return True if a request to the peer has timed out since its last response."""
+        return peer in self._timeouts
+
     def answered(self, peer: NodeId, latency_ms: int) -> None:
         """Record a peer's response latency. Call whenever it exceeds `quick_ms`."""
         before_ms = self._peak_ms.pop(peer, 0.0)

@@ -26,7 +26,6 @@ from zdynamo.core.records.record import (
     last_written,
     lost_ttls,
     merge,
-    receipts_in,
     uncovered,
 )
 from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, header_in, register_in, stamp_of
@@ -355,13 +354,13 @@ class Replica:
         return ""
 
     def acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:
-        """Acknowledge a record. Report the siblings outside it that its writer may overwrite, or that have receipts."""
+        """Acknowledge a record. Report the siblings outside it, and the clock if its writer may overwrite them."""
         beyond = uncovered(record.clock, merged.siblings)
         has_future = any(self.clock.is_future(local.time) for local in beyond)
         # A retry also carries older siblings. They must not keep it from overwriting a future timestamp.
         written = (last_written(record),) if has_future else record.siblings
         if not beyond or any_is_later(beyond, written):
-            return ReplicaStored(request, siblings=_summaries([each for each in beyond if receipts_in([each])]))
+            return ReplicaStored(request, siblings=_summaries(beyond))
         return ReplicaStored(request, merged.clock.entries, has_future, _summaries(merged.siblings))
 
     def restore(self, key: bytes, stored: bytes) -> None:
