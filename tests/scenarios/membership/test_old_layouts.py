@@ -13,12 +13,13 @@ from zdynamo.testkit import simulate
 KEYS = [f"order:{number}" for number in range(8)]
 
 
-def start():
-    """Return a single node that reaps and rolls back quickly, with keys in an ordinary and a linearizable bucket."""
-    sim = simulate(nodes=1, n=3, partitions=4, buckets={"stock": {"consistency": "linearizable"}})
+def start(nodes=1):
+    """Return a cluster that reaps and rolls back quickly, with keys in an ordinary and a linearizable bucket."""
+    sim = simulate(nodes=nodes, n=3, partitions=4, buckets={"stock": {"consistency": "linearizable"}})
     sim.simulation.limits = replace(sim.simulation.limits, rollback_ms=1_000, reap_interval_ms=100)
-    sim.stop("a")
-    sim.start("a")
+    for name in sim.names:
+        sim.stop(name)
+        sim.start(name)
     sim.wait_until_ready()
     sim.client().put_many(dict.fromkeys(KEYS, "old"))
     stock(sim, "old")
@@ -33,9 +34,9 @@ def layout_of(sim, name):
     return sim.simulation.nodes[name].view.layout
 
 
-def begin_join(sim):
+def begin_join(sim, names="bc"):
     sim.simulation.withheld = frozenset({PartitionPage})
-    for name in "bc":
+    for name in names:
         sim.join(name, via="a")
     sim.run_until(lambda: layout_of(sim, "a").step == "taking")
     sim.run(300)
@@ -184,19 +185,25 @@ def test_a_first_node_that_restarts_without_its_joining_nodes_waits_for_one_or_f
     assert (values(sim, beside="a"), values(sim, "stock", beside="a")) == ({"old"}, {"old"})
 
 
-def test_a_join_whose_rollback_was_forgotten_does_not_rewind_linearizable_keys():
-    sim = start()
-    begin_join(sim)
-    sim.isolate("a")
+@pytest.mark.parametrize(("owners", "joining"), [("a", "bc"), ("abc", "de")])
+def test_a_join_whose_rollback_was_forgotten_does_not_rewind_linearizable_keys(owners, joining):
+    sim = start(nodes=len(owners))
+    begin_join(sim, joining)
+    sim.run_until(lambda: all(node.is_caught_up for node in sim.simulation.nodes.values()))
+    sim.split(owners, joining)
     sim.run_until(lambda: layout_of(sim, "a").step == "rest")
     stock(sim, "new")
 
-    sim.kill("a")
+    for name in owners:
+        sim.kill(name)
+        sim.simulation.lose_disk(name)
     sim.heal()
     sim.simulation.withheld = frozenset()
-    sim.start("a", empty=True)
-    sim.run(10_000)
+    for name in owners:
+        sim.simulation.start(name, *joining)
+    sim.run(15_000)
 
+    assert all(node.view for node in sim.simulation.nodes.values())
     found = sim.client(deadline_ms=200).get_many(KEYS, bucket="stock", return_exceptions=True)
     assert all(isinstance(each, ZdynamoError) for each in found.values())
 
