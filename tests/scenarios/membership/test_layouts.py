@@ -90,7 +90,7 @@ def test_an_owner_that_was_down_during_a_rebalance_reads_later_writes(seed: int)
         put(simulation, "b", key, b"after", get(simulation, "a", key).context)  # type: ignore[union-attr]
 
     returned = simulation.start("c")
-    simulation.run_until(lambda: not returned.node.clock_monitor.refusal)
+    simulation.run_until(lambda: not (returned.node.clock_monitor.refusal or returned.node.placement.forming))
 
     assert [values(get(simulation, "c", key)) for key in KEYS] == [{b"after"}] * len(KEYS)
     wait_until_balanced(simulation)
