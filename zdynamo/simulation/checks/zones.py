@@ -111,9 +111,14 @@ class ZoneObserver:
                     self._awaited[target, sender].append(replication)
 
     def _on_stored(self, replica: str, coordinator: str) -> None:
-        """Read a replica's disk as it responds, because a fault can destroy the disk before the response arrives."""
+        """Read a replica's disk as it responds, because a fault can destroy the disk before the response arrives.
+
+        A replica need not store a write whose bucket it is dropping.
+        """
+        layout = self._simulation.disks[replica].kept.layout
+        dropping = {each.name for each in layout.drops} if layout else set()
         for replication in self._awaited.pop((replica, coordinator), ()):
-            if self._has(replica, replication):
+            if self._has(replica, replication) or place_of(replication.key)[0] in dropping:
                 replication.stored.add(replica)
             else:
                 self._awaited[replica, coordinator].append(replication)
