@@ -62,6 +62,8 @@ class Turn:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._replica = node.replica
+        self._clock = node.replica.clock
         self._effects: list[Effect] = []
         self._disk_space: DiskSpace = "enough"  # The last state that was logged.
         self._syncs = node.store.syncs
@@ -97,6 +99,8 @@ class Turn:
 
     def end(self) -> Outgoing:
         """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
+        if self._clock.last > self._replica.latest_write:
+            self._replica.record_latest_write()
         if self._syncs.now_ms >= self._marks.due_ms and self._node.store.has_staged:
             self._marks.on_write()
         self._node.store.commit()

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, delete, get, put, request_id, responses, sent, view
+from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
 from zdynamo.core.coordinator.batch import BATCH_ENTRIES_MAX
@@ -14,7 +14,7 @@ from zdynamo.core.records.context import encode_context
 from zdynamo.core.records.record import RECEIPT, Record, Sibling, VersionVector, decode_record, encode_record
 from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.client import Vote
+from zdynamo.protocol.client import Refused, Vote
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.peer import FetchReplicas, ReplicasAgreed, ReplicaStored, StoreReplica, StoreReplicas
 from zdynamo.protocol.traces import SAMPLED, packed
@@ -213,3 +213,14 @@ def test_the_lane_overwrites_the_value_of_a_client_with_higher_request_ids():
     node.submit(put(1, b"0"), put(2, b"1"))
 
     assert node.counter("requests.plain_lane") == 1
+
+
+def test_a_very_late_put_is_refused_although_it_shares_the_options_of_a_timely_one():
+    node = LoneNode()
+    timely = put(1, sent_at_ms=WALL_MS)
+    requests = [timely, replace(timely, request=request_id(2)), put(3, sent_at_ms=WALL_MS - 60_000)]
+
+    [refusal] = responses(node.step(FromClients([(b"client", requests)])))
+
+    assert (type(refusal), refusal.request, refusal.retry) == (Refused, request_id(3), True)
+    assert node.node.counters["requests.plain_lane"] == 1

@@ -3,13 +3,14 @@
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from support.clusters import eventually
 from support.redis_database import Relay, caller_of
 from support.redis_peers import in_event_loop
 
 from zdynamo.client import Client
 from zdynamo.keyspace import partition_of
-from zdynamo.protocol.client import Delete, ListKeys, Refused, SurveyKeys
+from zdynamo.protocol.client import Delete, ListKeys, Refused, SurveyKeys, Topology
 from zdynamo.redis.database.keyspace import PAGE_KEYS
 from zdynamo.redis.replies import OK, CommandError
 from zdynamo.testkit.cluster import InProcessCluster
@@ -43,6 +44,20 @@ async def test_a_flush_spares_a_key_that_is_overwritten_after_it_was_listed(rela
 
         assert await caller.keyspace("FLUSHDB", number=2) == OK
         assert await caller.keyspace("KEYS *", number=2) == [b"k"]
+
+
+@in_event_loop
+async def test_a_flush_fails_if_it_spares_a_key_that_may_be_older(relay: Relay) -> None:
+    def step_back(request: Any) -> Any:
+        answer = relay.forward(replace(request, cutoff_ms=1) if isinstance(request, Delete) else request)
+        return replace(answer, latest_write_ms=answer.wall_ms + 60_000) if isinstance(answer, Topology) else answer
+
+    async with caller_of(relay) as caller:
+        await caller.pipeline("SET k v")
+        relay.script = step_back
+
+        with pytest.raises(CommandError, match="may predate it"):
+            await caller.keyspace("FLUSHDB")
 
 
 @pytest.mark.parametrize(("refused", "code"), [((b"k",), "UNKNOWN .* only some keys"), ((b"k", b"other"), "ERR no")])

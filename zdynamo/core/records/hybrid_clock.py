@@ -28,8 +28,8 @@ class HybridClock:
         self.safe_wall_ms = 0  # A value that expired by this time has expired on every node.
         self.behind_ms = 0  # How far `wall_ms` is behind the fastest clock within the allowed skew.
         self.steps_back = 0  # How often `wall_ms` has fallen by more than the skew, which revives expired values.
+        self.last = 0  # The hybrid time that was last returned or observed.
         self._lead_ms = skew_ms // 2
-        self._last = 0
         self._earliest = 0  # The range of hybrid times that `next` may return.
         self._latest = 0
         self._future_from = 0
@@ -43,21 +43,26 @@ class HybridClock:
         """The latest time that any coordinator can have given to a write so far."""
         return self.wall_ms + self.behind_ms
 
+    @property
+    def monotonic_ms(self) -> int:
+        """The monotonic time of the last update."""
+        return self.safe_wall_ms + self.skew_ms - (self._steady_epoch_ms or 0)
+
     def next(self, above: int = 0) -> int:
         """Return the time for a write that replaces a write made at `above`.
 
         Like `observe`, ignore a time that is ahead by more than the allowed skew, which no result may exceed.
         """
-        last = self._last if self._last < self._future_from else 0
+        last = self.last if self.last < self._future_from else 0
         time = (above if last < above < self._future_from else last) + 1
         at_most, at_least = self._latest, self._earliest
-        self._last = time = at_least if time < at_least else at_most if time > at_most else time
+        self.last = time = at_least if time < at_least else at_most if time > at_most else time
         return time
 
     def observe(self, time: int) -> None:
         """Advance past the time of a replicated write, unless that time is in the future."""
-        if self._last < time < self._future_from:
-            self._last = time
+        if self.last < time < self._future_from:
+            self.last = time
 
     def is_future(self, time: int) -> bool:
         """Return True if a hybrid time is ahead of the wall time by more than the allowed skew."""

@@ -28,7 +28,15 @@ from zdynamo.core.records.record import (
     merge,
     uncovered,
 )
-from zdynamo.core.records.register import RECEIPT_BYTES, SEQUENCE_BITS, header_in, register_in, stamp_of
+from zdynamo.core.records.register import (
+    RECEIPT_BYTES,
+    SEQUENCE_BITS,
+    Register,
+    decode_register,
+    header_in,
+    register_in,
+    stamp_of,
+)
 from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
@@ -38,7 +46,7 @@ from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.replica.votes import Votes
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.store import Store
+from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.core.timers import Timer
 from zdynamo.errors import Malformed
 from zdynamo.keyspace import PREFIX_BYTES
@@ -53,6 +61,8 @@ from zdynamo.protocol.peer import (
     StoreReplica,
 )
 
+LATEST_WRITE_KEY = OWN_KEYS + b"latest write"
+LATEST_WRITE_LEAD_MS = 100  # The saved time is ahead by up to this much, so that few commits update it.
 NO_BIRTH = bytes(BIRTH_BYTES)
 NO_VALUE = Sibling((1, 1, 1), 0, 0, False, "", b"", b"")  # Stands for the predecessor of a new key.
 
@@ -106,6 +116,10 @@ class Replica:
         self.quarantine = Quarantine(store, dots, self.tombstones)
         self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_cause))
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
+        # The highest hybrid time of any write so far, which shows bulk deletions that the clocks have stepped back.
+        self.latest_write = self._saved_write = int.from_bytes(store.get(LATEST_WRITE_KEY) or b"")
+        self._started_at_ms = clock.monotonic_ms
+        self._renewed_at_ms: dict[bytes, int] = {}  # When each stored lease arrived, if this process received it.
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.is_relocating = False  # Set by `Relocation` to postpone reaping rounds while records may be misplaced.
         self.observer: Observer | None = None  # Set only while a watch is subscribed.
@@ -195,6 +209,25 @@ class Replica:
         """Return True if a record has no visible value in its bucket at wall time `at_ms`, which defaults to now."""
         return self.buckets.type_of_key(key).is_dead(record, self.clock.wall_ms if at_ms is None else at_ms)
 
+    def has_expired(self, key: bytes, register: Register) -> bool:
+        """Return True if a proposer may delete a register's value. A step forward of the clocks counts a minute late.
+
+        A lease must also have been stored here for its whole duration, by the monotonic clock. Its holder began to
+        count before any node stored it, so no wall clock can end it early.
+        """
+        is_due = register.has_expired(self.clock.safe_wall_ms + self.clock.skew_ms)
+        if not (is_due and register.lease_ms):
+            return is_due
+        stored_for_ms = self.clock.monotonic_ms - self._renewed_at_ms.get(key, self._started_at_ms)
+        return stored_for_ms >= register.lease_ms and decode_register(self.fetch(key)).revision == register.revision
+
+    def record_latest_write(self) -> None:
+        """Raise `latest_write` to the clock's last time, in the same commit as the write that has this time."""
+        self.latest_write = self.clock.last
+        if self.latest_write > self._saved_write:
+            self._saved_write = self.latest_write + (LATEST_WRITE_LEAD_MS << 16)
+            self.store.put(LATEST_WRITE_KEY, self._saved_write.to_bytes(8))
+
     @property
     def keys(self) -> int:
         """The number of keys with a value in the owned partitions. Incomplete until the trees are built."""
@@ -251,6 +284,7 @@ class Replica:
             tree.replace(key, local.record, local.encoded, EMPTY, b"")
         self.store.garbage[key[:2]] += len(local.encoded)
         self.store.delete(key)
+        self._renewed_at_ms.pop(key, None)
         self.tombstones.replace(key, local.record, EMPTY)
         if self.observer:
             self.observer.on_changed(key, local.record, EMPTY)
@@ -315,6 +349,7 @@ class Replica:
     def accept(self, ballot: Accept) -> RegisterRefusal:
         """Stage a proposed register like `merge`, in a partition that has promised the ballot's term."""
         key = ballot.key
+        self.clock.observe(ballot.written_ms << 16)
         if self.succeed(ballot):
             self.store.syncs.request(key)  # As for any register.
             return ""
@@ -346,6 +381,10 @@ class Replica:
                 return "disk"
         self.votes.promise(key[0] << 8 | key[1], new.stamp >> SEQUENCE_BITS)
         self._write(key, NO_BIRTH, local, local_encoded, record, encoded)
+        if not new.lease_ms:
+            self._renewed_at_ms.pop(key, None)
+        elif new.revision != register_in(local).revision:
+            self._renewed_at_ms[key] = self.clock.monotonic_ms
         if not old.stamp and local_encoded:  # An ordinary record that predates the bucket.
             self.tombstones.replace(key, local, record)
         elif new.expires_ms or old.expires_ms or not new.version or not old.version:

@@ -1,6 +1,6 @@
 """Records the key operations of simulated clients as a history for the linearizability checker."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import count
 from math import inf
 from typing import Any
@@ -45,11 +45,11 @@ class Recorder:
         """Return the virtual time, which is later than in any previous call."""
         return round(self._simulation.time_ms + next(self._ticks) * TICK_MS, 6)
 
-    def history(self, tolerance: ClockTolerance = lambda _: 0) -> list[Operation]:
-        """Return one operation for each call."""
-        return [self._operation(call, tolerance) for call in self.calls]
+    def history(self, tolerance: ClockTolerance = lambda _: 0, lease_starts: Sequence[int] = ()) -> list[Operation]:
+        """Return one operation for each call. A node may count a lease from any of the times in `lease_starts`."""
+        return [self._operation(call, tolerance, lease_starts) for call in self.calls]
 
-    def _operation(self, call: RecordedCall, tolerance: ClockTolerance) -> Operation:
+    def _operation(self, call: RecordedCall, tolerance: ClockTolerance, lease_starts: Sequence[int]) -> Operation:
         request = call.request
         fields = _arguments(request) | _answer(call.outcome)
         if isinstance(request, Touch) and fields.get("result") == 0 and request.context:
@@ -73,9 +73,20 @@ class Recorder:
             is_lease = isinstance(request, Mutate) and request.is_lease
             ttl_ms = request.ttl_ms + is_lease * self._simulation.limits.clock_skew_ms
             after, by = int(call.called) + ttl_ms, int(call.returned) + ttl_ms
+            if is_lease:  # [exemption: late-lease]
+                seen_ms = self._last_seen_ms(request.key, operation.version)
+                by = max([by, *(at_ms + ttl_ms for at_ms in lease_starts if at_ms <= seen_ms)])
         else:
             return operation
         return replace(operation, expires_after=after - tolerance(after), expires_by=by + tolerance(inf))
+
+    def _last_seen_ms(self, key: bytes, version: int | None) -> float:
+        """Return when the last call that reported this version of a key returned."""
+        return max(
+            call.returned
+            for call in self.calls
+            if call.request.key == key and _answer(call.outcome).get("version") == version
+        )
 
     def _watched_put(self, put: Operation, watched_at: float, tolerance: ClockTolerance) -> Operation:
         """Describe a put that copies the expiry of a read, and fails after any change to the key."""
