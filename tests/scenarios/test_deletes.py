@@ -212,7 +212,7 @@ def test_a_value_written_after_a_delete_is_never_removed_with_it(seed: int) -> N
         def again() -> None:
             loop(client, key, number + 1)
 
-        if simulation.time_ms > 60_000:
+        if simulation.time_ms > 70_000:
             running -= 1
             return
         client.put(key, value, written)

@@ -122,7 +122,8 @@ def test_ordinary_operations_take_the_fewest_round_trips(route):
         sites.check_latency(latency_ms, lambda client, key: client.counter_add(key, 1, bucket="counters"))
     sites.check_latency(local, partial(put, w=1))
     sites.check_latency(local, partial(get, r=1))
-    sites.check_latency(twice, lambda client, key: client.delete(key))
+    relay_ms = 2  # A near owner passes the delete to the first one.
+    sites.check_latency(lambda site: relay_ms + HOME_MS[site] + twice("A"), lambda client, key: client.delete(key))
 
 
 @pytest.mark.slow

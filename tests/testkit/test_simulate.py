@@ -76,10 +76,10 @@ def test_replicas_show_values_hints_tombstones_and_registers_without_sending_mes
     sim = simulate(buckets={"exact": {"consistency": "linearizable"}})
     db = sim.client(via="a")
     db.put("exact", 7, bucket="exact")
-    db.put("key", "value", w=3)
+    context = db.put("key", "value", w=3)
     sim.kill("c")
     sim.wait_until_down("c")
-    db.delete("key")
+    db.delete("key", context=context)
 
     with sim.trace() as messages:
         copies = sim.replicas("key")
