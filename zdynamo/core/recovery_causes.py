@@ -1,4 +1,4 @@
-"""What a node may still trust: the causes for which it recovers, and the state that each one forfeits.
+"""The causes for which a node recovers, and the state that it stops trusting after each.
 
 `Trust.forfeit` applies the table on the process thread, and `ClusterState.forfeit` on the router thread. A cause is
 stored no later than its effects, so a crash only repeats the work.
