@@ -46,7 +46,7 @@ def _age_of(disk: Disk) -> str:
 
 
 def isolated_copy(faults: FaultSchedule, *, is_idle: bool = False) -> ActiveFault:
-    """Restart a node from a copy, out of reach of the other nodes. A client beside it writes and deletes keys.
+    """Restart a node from a copy, out of reach of the other nodes. A local client writes and deletes keys.
 
     A snapshot, or a copy from before the first join, cannot know that it is stale. Such a copy starts only if the
     workload `is_idle`. [exemption: lone-copy]
