@@ -184,7 +184,7 @@ def bucket_choices(column):
     choices = []
     for row in rows:
         cell = row[header.index(column)]
-        options = [tomllib.loads(text.replace(", ", "\n")) for text in re.findall("`(.+?)`", row[1])]
+        options = [tomllib.loads(text.replace("True", "true")) for text in re.findall("`(.+?)`", row[1])]
         if row[1].startswith("Also"):
             choices += [(settings | options[0], above if cell == "As above" else cell) for settings, above in choices]
         else:
@@ -264,4 +264,4 @@ def test_a_write_without_two_owners_succeeds_or_fails_as_stated(settings, stated
 
     error = first_error(lambda db, number: write(db, settings, number), minority, [1])
 
-    assert (error is None) == stated.endswith("succeeds on any two nodes")
+    assert (error is None) == (stated == "Succeeds on any two nodes")
