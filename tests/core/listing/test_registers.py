@@ -4,9 +4,19 @@ import pytest
 from msgspec.structs import replace
 from support.owners import BUCKET, VOTING, Owners
 
-from zdynamo.protocol.client import GROUP, KeysListed, ListKeys, OutcomeUnknown, QuorumNotMet, Refused
+from zdynamo.protocol.client import GROUP, KeysListed, ListKeys, OutcomeUnknown, QuorumNotMet, Refused, SurveyKeys
 from zdynamo.protocol.linearizable import Accept
-from zdynamo.protocol.peer import Forward, Forwarded, ListReplica, Ping, Pong, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.peer import (
+    Forward,
+    Forwarded,
+    ListReplica,
+    Ping,
+    Pong,
+    ReplicaListed,
+    ReplicaRefused,
+    ReplicaSurveyed,
+    SurveyReplica,
+)
 
 LISTING = (*VOTING, ListReplica, ReplicaListed, ReplicaRefused, Ping, Pong)
 
@@ -71,6 +81,47 @@ def test_a_key_whose_uncommitted_tombstone_was_copied_to_a_majority_is_read():
     keys = listed(owners, "ab", prefix=b"k").keys
 
     assert (keys, owners.read("bc")) == ((), None)
+
+
+def with_uncommitted_copy():
+    """Return owners of which a and b have an uncommitted put, which a proposal of c may still undo."""
+    owners = Owners()
+    owners.run(owners.put("a", b"v", b"other"), "abc")
+    owners.run(owners.put("a", b"uncommitted"), "a")
+    owners.mutate("c", "delete", version=12_345)  # Its condition fails, so it only stores the absence.
+    owners.flow("bc", hold=(Accept,))
+    owners.in_flight.clear()
+    owners.copy("a", "b")
+    return owners
+
+
+def test_a_key_whose_uncommitted_value_was_copied_to_a_majority_is_listed_only_if_a_get_finds_it():
+    owners = with_uncommitted_copy()
+
+    keys = listed(owners, "ab", prefix=b"k").keys
+
+    assert keys == ((b"k",) if owners.read("cb") else ())
+
+
+def test_a_survey_omits_a_partition_with_an_uncommitted_value():
+    owners = with_uncommitted_copy()
+
+    request = owners.send("a", SurveyKeys(owners.next_id(), "", 5_000, BUCKET, 0))
+    owners.flow("ab", (SurveyReplica, ReplicaSurveyed))
+
+    assert owners.response(request).partitions == ()
+
+
+def test_only_the_first_listing_after_a_change_of_proposer_reads_the_keys():
+    owners = Owners()
+    owners.run(owners.put("c", b"v", b"x"), "abc")
+    owners.run(owners.put("a", b"v", b"y"), "abc")
+    first = listed(owners, "abc")
+
+    request = begin(owners, "b")
+    owners.flow("bc", (ListReplica, ReplicaListed))
+
+    assert first.keys == owners.response(request).keys == (b"x", b"y")
 
 
 def test_an_expired_key_is_not_listed_and_stays_absent_for_a_slower_clock():

@@ -1,11 +1,12 @@
 """Lists the keys of a linearizable bucket, one page of one partition at a time.
 
 A majority of voters return every register in a range, under the same layout. A key is included if they all have the
-same register and its value has not expired. Any other key is confirmed with a linearizable read, even if it is deleted
-or expired on all of them: the tombstone may be uncommitted, and expiry takes effect only when a proposer commits it.
+same register, from the term that they have promised, and its value has not expired. That register is committed, because
+the quorum of any later term will report it. A register of an earlier term may be uncommitted (see `proposer.py`).
 
-Equal registers may be uncommitted too (see `proposer.py`), so a request for values reads every key. A listing of keys
-alone avoids that cost, and can therefore include a key whose only write had an unknown outcome.
+Any other key is confirmed with a linearizable read, even if it is deleted or expired on all of them: expiry takes
+effect only when a proposer commits it. The read rewrites a register of an earlier term, so the next listing need not
+read it. A request for values reads every key.
 """
 
 from msgspec.structs import replace
@@ -21,11 +22,12 @@ from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
+from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, Found, ListKeys, Refused, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
 
-NOT_LIVE = 0  # Reported in place of the digest of a deleted or expired register.
+DOUBTFUL = 0  # Reported in place of the digest of a register that is deleted, expired or from an earlier term.
 
 
 class RegisterListings(Listings):
@@ -71,15 +73,17 @@ class RegisterListings(Listings):
         partition = self._partitions.of(key_range.start)
         if not self._replica.votes.can_vote(partition.number, self._placement) or partition.state == "quarantining":
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
-        page = read_page(self._store, key_range, limit, self._digest_if_live, self._placement)
+        page = read_page(self._store, key_range, limit, self._digest_if_certain, self._placement)
         return ReplicaListed(number, True, partition.round, *page)
 
-    def _digest_if_live(self, key: bytes, encoded: bytes) -> int:
+    def _digest_if_certain(self, key: bytes, encoded: bytes) -> int:
         try:
             register = decode_register(encoded)
         except Malformed:
-            return NOT_LIVE
-        return digest_of(encoded) if register.version and not register.has_expired(self._clock.wall_ms) else NOT_LIVE
+            return DOUBTFUL
+        if register.term != self._replica.votes.promised(partition_of_storage_key(key)):
+            return DOUBTFUL
+        return digest_of(encoded) if register.version and not register.has_expired(self._clock.wall_ms) else DOUBTFUL
 
     def _on_listed(self, replica: NodeId, message: ReplicaListed, listing: Listing) -> list[Effect]:
         listing.waiting.discard(replica)
@@ -88,7 +92,7 @@ class RegisterListings(Listings):
         if not _is_quorum(set(listing.responses), listing.request.partition, self._placement):
             return self._fail_if_impossible(listing)
         listing.waiting.clear()
-        live = {key for key, digest in listing.agreed().items() if digest != NOT_LIVE}
+        live = {key for key, digest in listing.agreed().items() if digest != DOUBTFUL}
         doubtful = listing.divide(certain=() if listing.request.with_values else live)
         return self._read(listing, doubtful, pr=0)
 

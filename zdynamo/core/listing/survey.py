@@ -12,7 +12,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.core.listing.base import Listings
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, is_valid_page, range_of
-from zdynamo.core.listing.registers import NOT_LIVE
+from zdynamo.core.listing.registers import DOUBTFUL
 from zdynamo.core.pending import Handler, Operation
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, split_storage_key
@@ -124,7 +124,7 @@ class Surveys(Service, Handler):
         key_range = range_of(request.bucket.encode(), partition, prefix=request.prefix)
         if not (listed.settled and listed.last and is_valid_page(listed, key_range, SCAN_RECORDS)):
             return None
-        if any(digest == NOT_LIVE for _, digest in listed.entries):
+        if any(digest == DOUBTFUL for _, digest in listed.entries):
             return None
         return tuple(split_storage_key(key)[2] for key, _ in listed.entries)
 
