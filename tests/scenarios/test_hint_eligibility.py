@@ -10,7 +10,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.keyspace import partition_of
 from zdynamo.simulation.simulator import Simulation
 
-SOON = NodeLimits(reap_interval_ms=500)
+SOON = NodeLimits(reap_interval_ms=500, sloppy=True)
 
 
 @dataclass(frozen=True)

@@ -87,7 +87,7 @@ def test_a_recovered_owner_counts_toward_the_quorum_for_absent_keys() -> None:
 
 
 @pytest.mark.slow
-def test_a_recovering_owner_does_not_count_toward_the_quorum_for_absent_keys() -> None:
+def test_a_recovering_owner_does_not_count_towards_a_read_quorum() -> None:
     simulation = filled()
     for name in ("b", "c"):
         simulation.kill(name)
@@ -99,8 +99,8 @@ def test_a_recovering_owner_does_not_count_toward_the_quorum_for_absent_keys() -
 
     absent, found = get(simulation, "c", b"nothing", r=2), get(simulation, "c", KEYS[0], r=2)
 
-    assert isinstance(absent, QuorumNotMet)
-    assert values(found) == {b"value of " + KEYS[0]}
+    assert (type(absent), type(found)) == (QuorumNotMet, QuorumNotMet)
+    assert values(get(simulation, "c", KEYS[0], r=1)) == {b"value of " + KEYS[0]}
     assert recovering(simulation, "c") == simulation.partitions  # Recovery needs two peers.
     restart(simulation, "b")
     all_settled(simulation)

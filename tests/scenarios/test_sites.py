@@ -202,8 +202,8 @@ def test_each_recipe_has_its_latency_freshness_and_durability(n, r, w, read_ms, 
         ("counters", lambda client, key: client.submit_counter_add(key, 1, bucket="counters")),
     ],
 )
-def test_no_write_is_acknowledged_in_one_zone_while_another_responds(down, bucket, submit):
-    sites = Sites(buckets=BUCKETS)
+def test_no_sloppy_write_is_acknowledged_in_one_zone_while_another_responds(down, bucket, submit):
+    sites = Sites(buckets=BUCKETS, sloppy=True)
     spreads = Counter()
 
     def observed(client, key):
@@ -237,8 +237,8 @@ def test_deletes_and_batches_wait_for_another_zone_too():
 
 
 @pytest.mark.slow
-def test_a_site_that_is_cut_off_keeps_writing_and_counts_the_risk():
-    sites = Sites()
+def test_a_site_that_is_cut_off_accepts_sloppy_writes_and_counts_the_risk():
+    sites = Sites(sloppy=True)
     results = sites.load("A", submit_put, for_ms=8_000)
 
     sites.sim.split(sites.names("A"), sites.names("B") + sites.names("C"))
@@ -278,8 +278,8 @@ def test_a_destroyed_site_loses_no_acknowledged_write_and_fails_no_request_elsew
 
 
 @pytest.mark.slow
-def test_puts_succeed_if_the_only_other_site_has_become_seconds_slower():
-    sites = Sites(4)
+def test_sloppy_puts_succeed_if_the_only_other_site_has_become_seconds_slower():
+    sites = Sites(4, sloppy=True)
     sites.lose("C")
     for name in sites.names("A"):
         sites.sim.delay(name, "b", 1_400)
