@@ -21,6 +21,7 @@ from zdynamo.protocol.peer import Mark
 KEY = OWN_KEYS + b"marks"
 INTERVAL_MS = 100  # Minimum time between the marks that accompany writes.
 FINAL_MS = 1_000  # After this pause, one more mark covers the last writes, and saves the peers' marks for them.
+STALL_FACTOR = 10  # After a stall, that pause is this many times as long as the stall.
 GENERATIONS_MAX = 32  # The marks of earlier generations are forgotten, and prove nothing.
 SPAN = 2**32  # More than the marks of one process, and far less than the distance between two random ones.
 
@@ -40,7 +41,8 @@ class Marks(Component):
         self._saved = load_state(store, KEY, _SavedMarks)
         self.heard = self._saved.heard
         self.due_ms = NEVER  # From this time, a commit with writes must call `on_write`.
-        self._timer = timers.add(self.advance)
+        self._timer = timers.add(self._on_pause)
+        self._paused_at_ms = 0  # When the writes count as paused, unless another one follows.
         self._generation = 0
         self.latest = nonce % 2**62
         self._fsync = 0  # The fsync that covers the latest mark.
@@ -77,9 +79,19 @@ class Marks(Component):
 
     def on_write(self) -> None:
         """Add the next mark to a commit that writes anyway, so that it needs no fsync of its own."""
-        self._timer.set(self._step.now_ms + FINAL_MS)
+        self._paused_at_ms = self._step.now_ms + FINAL_MS
+        self._timer.set(self._paused_at_ms)
         if not self._store.syncs.finished < self._fsync <= self._store.syncs.started:  # Or none would ever be on disk.
             self.advance()
+
+    def _on_pause(self) -> list[Effect]:
+        """Stage the final mark. If the last commit has stalled the node, first leave it time for other work."""
+        late_ms = self._step.now_ms - self._paused_at_ms
+        if late_ms <= FINAL_MS:
+            return self.advance()
+        self._paused_at_ms = self._step.now_ms + STALL_FACTOR * late_ms
+        self._timer.set(self._paused_at_ms)
+        return []
 
     def advance(self) -> list[Effect]:
         """Stage the next mark, if the node is a member and its disk has space."""
