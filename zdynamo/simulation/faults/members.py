@@ -26,7 +26,8 @@ RECEIVING_POLL_MS = 20  # Some transfers are complete by then.
 def _join(faults: FaultSchedule) -> ActiveFault:
     names = sorted(faults.simulation.disks)
     faults.claim(JOINING)
-    if faults.joined and len(names) >= MEMBERS_MAX:
+    is_full = len(names) >= faults.simulation.partitions * faults.simulation.n  # Another node would own no replica.
+    if is_full or (faults.joined and len(names) >= MEMBERS_MAX):
         raise FaultSkipped
     faults.joined += 1
     name = f"j{faults.joined}"
