@@ -2,6 +2,7 @@
 
 from functools import partial
 from math import inf
+from random import Random
 
 import pytest
 from msgspec.structs import replace
@@ -9,10 +10,24 @@ from msgspec.structs import replace
 from zdynamo.client.api.linearizable import make_compare_and_set, make_expire, make_increment
 from zdynamo.client.api.validation import make_delete, make_get, make_put, make_touch
 from zdynamo.client.engine.outcomes import DeadlinePassed
-from zdynamo.protocol.client import TEXT, ConditionFailed, Done, Found, Mutated, Overloaded, SiblingValue
+from zdynamo.protocol.client import (
+    TEXT,
+    ConditionFailed,
+    Done,
+    Found,
+    KeysListed,
+    KeysSurveyed,
+    ListKeys,
+    Mutated,
+    Overloaded,
+    SiblingValue,
+    SurveyKeys,
+)
 from zdynamo.protocol.linearizable import version_context
+from zdynamo.simulation.checks.linearizability import check
 from zdynamo.simulation.checks.register_model import Operation
 from zdynamo.simulation.linearizable.recorder import RecordedCall, Recorder
+from zdynamo.simulation.linearizable.workload import BUCKET, LinearizablePlan, LinearizableWorkload
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 
 ID = bytes(16)
@@ -76,3 +91,20 @@ def test_a_call_becomes_the_operation_that_its_client_observed(message, outcome,
     recorder.calls.append(RecordedCall("c", message, called=10, returned=20, outcome=outcome))
 
     assert recorder.history(tolerance_ms) == [expected]
+
+
+@pytest.mark.parametrize(
+    ("message", "outcome"),
+    [
+        (ListKeys(ID, "", 0, BUCKET, 0), KeysListed(ID, (b"k",), b"k", more=True)),
+        (SurveyKeys(ID, "", 0, BUCKET, 0), KeysSurveyed(ID, ((0, (b"k",)),))),
+    ],
+)
+def test_a_key_that_a_listing_includes_must_exist(message, outcome):
+    workload = LinearizableWorkload(Simulation(1), Random(1), LinearizablePlan())
+
+    workload.on_call("c", message)(outcome)
+
+    history = workload.recorder.history()
+    assert [finding.key for finding in check(history)] == ["k"]
+    assert not check([Operation("k", "put", -2, -1, value="v", version=5), *history])

@@ -62,6 +62,8 @@ class Turn:
 
     def __init__(self, node: Node) -> None:
         self._node = node
+        self._store = node.store
+        self._timers = node.timers
         self._replica = node.replica
         self._clock = node.replica.clock
         self._effects: list[Effect] = []
@@ -89,27 +91,27 @@ class Turn:
         if len(incoming.frames) > 1:
             incoming.frames.sort(key=is_data_frame)
         if (incoming.frames or incoming.requests) and self._node.placement is not None:
-            self._node.store.prefetch(KeysToRead(incoming.frames, incoming.requests, self._node.placement))
+            self._store.prefetch(KeysToRead(incoming.frames, incoming.requests, self._node.placement))
         for frame in incoming.frames:
             effects += step(FromPeer(frame, incoming.waited_ms), now)
         if incoming.requests:
             effects += step(FromClients(incoming.requests, incoming.waited_ms), now)
-        if self._node.timers.next_due_ms <= now.monotonic_ms:
+        if self._timers.next_due_ms <= now.monotonic_ms:
             effects += step(Tick(), now)
 
     def end(self) -> Outgoing:
         """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
         if self._clock.last > self._replica.latest_write:
             self._replica.record_latest_write()
-        if self._syncs.now_ms >= self._marks.due_ms and self._node.store.has_staged:
+        if self._syncs.now_ms >= self._marks.due_ms and self._store.has_staged:
             self._marks.on_write()
-        self._node.store.commit()
+        self._store.commit()
         effects, self._effects = self._effects, []
         if effects and self._syncs.is_running:
             effects = self._held.hold(effects)
         if self._held.queues:
             effects = self._held.release() + effects
-        disk_space = self._node.store.disk_space
+        disk_space = self._store.disk_space
         if disk_space != self._disk_space:
             self._disk_space = disk_space
             effects.append(_disk_space_event(disk_space))

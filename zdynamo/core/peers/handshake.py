@@ -48,6 +48,14 @@ class Handshake:
     connected: int = 0  # The generation for which the connection was opened.
     highest_level: int = 0  # The highest feature level that the peer's current process supports.
 
+    @property
+    def is_complete(self) -> bool:
+        """True if the peer's current process has sent a Hello."""
+        return self.received == self.latest
+
+
+NO_HANDSHAKE = Handshake(received=-1)  # Stands for an unknown peer, and is never modified.
+
 
 class Handshakes(Component):
     """The handshake state of every peer. Dropped frames are counted in `counters`."""
@@ -63,15 +71,15 @@ class Handshakes(Component):
     def handlers(self) -> Handlers:
         return {Refusal: self.on_refusal}
 
+    def of(self, peer: NodeId) -> Handshake:
+        return self._by_peer.get(peer, NO_HANDSHAKE)
+
     def generation_of(self, peer: NodeId) -> int:
         """Return the generation of the peer's current process, or 0 if it is unknown."""
-        handshake = self._by_peer.get(peer)
-        return handshake.latest if handshake else 0
+        return self._by_peer.get(peer, NO_HANDSHAKE).latest
 
     def is_complete(self, peer: NodeId) -> bool:
-        """Return True if the peer's current process has sent a Hello."""
-        handshake = self._by_peer.get(peer)
-        return handshake is not None and handshake.received == handshake.latest
+        return self.of(peer).is_complete
 
     def highest_level_of(self, peer: NodeId) -> int:
         """Return the highest feature level in the peer's last Hello."""

@@ -30,8 +30,7 @@ class HybridClock:
         self.steps_back = 0  # How often `wall_ms` has fallen by more than the skew, which revives expired values.
         self.last = 0  # The hybrid time that was last returned or observed.
         self._lead_ms = skew_ms // 2
-        self._earliest = 0  # The range of hybrid times that `next` may return.
-        self._latest = 0
+        self._lead = self._lead_ms << 16  # As a hybrid time.
         self._future_from = 0
         self._epochs_ms: tuple[int, int] | None = None
         self._system_epoch_ms = 0
@@ -55,7 +54,8 @@ class HybridClock:
         """
         last = self.last if self.last < self._future_from else 0
         time = (above if last < above < self._future_from else last) + 1
-        at_most, at_least = self._latest, self._earliest
+        at_least = self.wall_ms << 16
+        at_most = at_least + self._lead
         self.last = time = at_least if time < at_least else at_most if time > at_most else time
         return time
 
@@ -104,8 +104,6 @@ class HybridClock:
         self.wall_ms = wall_ms
         self.latest_wall_ms = monotonic_ms + latest_ms
         self.safe_wall_ms = monotonic_ms + steady_ms - self.skew_ms
-        self._earliest = wall_ms << 16
-        self._latest = (wall_ms + self._lead_ms) << 16
         self._future_from = (wall_ms + self.skew_ms + 1) << 16
         return not -STEP_MS <= step_ms <= STEP_MS
 
