@@ -126,6 +126,31 @@ def test_an_error_names_the_unreachable_owners(call, fault, after_ms):
         send(bucket)
 
 
+@pytest.mark.parametrize("call", ["put", "conditional put", "delete"])
+def test_a_forwarded_write_names_the_owners_that_have_just_crashed(call):
+    conflict, send = CALLS[call]
+    five = Five(conflict=conflict)
+    bucket = five.cluster.client(via=five.fallbacks[0], deadline_ms=500).bucket("b")
+    bucket.get("k")
+    for owner in five.owners[:2]:
+        five.cluster.kill(owner)
+
+    with pytest.raises((errors.QuorumNotMet, errors.OutcomeUnknown), match=": {}, {}".format(*five.owners)):
+        send(bucket)
+
+
+@pytest.mark.parametrize("fault", ["pause", "kill"])
+def test_a_listing_names_the_owners_that_have_just_failed(fault):
+    cluster = simulate(partitions=1)
+    db = cluster.client(via="a", deadline_ms=200)
+    db.get("k")
+    for name in "bc":
+        getattr(cluster, fault)(name)
+
+    with pytest.raises(errors.QuorumNotMet, match=r": (b, c|c, b)"):
+        list(db.keys())
+
+
 def test_a_linearizable_bucket_cannot_be_sloppy(zdynamo_simulation):
     with pytest.raises(errors.Refused, match=r"omit .* sloppy"):
         zdynamo_simulation.client().create_bucket("locks", consistency="linearizable", sloppy=True)

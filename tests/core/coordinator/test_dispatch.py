@@ -380,7 +380,7 @@ def test_a_condition_that_failed_after_an_attempt_that_may_have_been_written_lea
 
     effects = node.receive(second, Forwarded(forward.request, ConditionFailed(request_id(1), b"context")))
 
-    assert responses(effects) == [OutcomeUnknown(request_id(1), 1, 0)]
+    assert responses(effects) == [OutcomeUnknown(request_id(1), 1, 0, "unavailable: c")]
 
 
 def test_a_condition_that_failed_because_a_slow_attempt_was_written_is_not_the_answer() -> None:

@@ -557,7 +557,7 @@ def test_owners_that_go_down_are_not_waited_for() -> None:
     second = node.step(ViewChanged(view(number=3, down="bc")))
 
     assert responses(first) == []
-    assert responses(second) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(second) == [QuorumNotMet(request_id(1), 2, 1, "down: c, b")]
     assert node.node.idle
 
 
@@ -594,7 +594,7 @@ def test_a_listing_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
     node.monotonic_ms += 1000
     late = node.step(Tick())
 
-    assert responses(late) == [QuorumNotMet(request_id(1), 2, 1)]
+    assert responses(late) == [QuorumNotMet(request_id(1), 2, 1, "unavailable: c, b")]
     assert node.node.idle
 
 
