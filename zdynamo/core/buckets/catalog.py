@@ -163,7 +163,7 @@ class Buckets:
         return min(rules.w for rules in self.rules)
 
     @property
-    def strict(self) -> list[str]:
+    def names_with_pr(self) -> list[str]:
         """The names of the buckets that set `pr`, whose reads must be fresh or fail."""
         return sorted(rules.name for rules in self.rules if rules.pr)
 

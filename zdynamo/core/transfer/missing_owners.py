@@ -48,6 +48,7 @@ class MissingOwners(Service):
         ends_at_ms = min(map(self.wait_ends_at_ms, partitions))
         if self._step.now_ms < ends_at_ms < NEVER:
             text += f" for another {(ends_at_ms - self._step.now_ms) // 1000 + 1} s"
-        if ends_at_ms < NEVER and self._buckets.strict:
-            return text, f"buckets with pr ({', '.join(self._buckets.strict)}) wait until all owners are up or replaced"
+        if ends_at_ms < NEVER and self._buckets.names_with_pr:
+            names = ", ".join(self._buckets.names_with_pr)
+            return text, f"buckets with pr ({names}) wait until all owners are up or replaced"
         return (text,)
