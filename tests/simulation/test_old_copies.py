@@ -6,7 +6,6 @@ from random import Random
 import pytest
 
 from zdynamo.core.events import LogEvent
-from zdynamo.core.membership.membership import FORKED
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.simulation.faults.copies import BEFORE_JOIN, ISOLATED_COPY, isolated_copy, keep_copies
 from zdynamo.simulation.faults.growth import ALONE_MS, grow
@@ -31,24 +30,24 @@ def with_copy_before_the_first_join(seed):
     return sim, faults
 
 
-def test_a_lone_copy_serves_deletes_and_either_recovers_or_starts_empty():
-    outcomes = set()
+def test_a_lone_copy_serves_deletes_and_recovers_whatever_its_layout_number():
+    leads = set()
     for seed in range(4):
         sim, faults = with_copy_before_the_first_join(seed)
         _, end = faults.inject(ISOLATED_COPY, partial(isolated_copy, is_idle=True))
         copy = sim.simulation.nodes["a"]
         sim.run(4_000)
         assert not sim.simulation.network.connects("a", "b")
+        leads.add(copy.view.layout.number >= sim.simulation.nodes["b"].view.layout.number)
 
         end()
         sim.run(3_000)
-        faults.revive()
         sim.wait_until_ready()
 
         assert faults.coverage[f"isolated copies made {BEFORE_JOIN}"] and faults.coverage["deletes on isolated copies"]
         assert sim.simulation.ended == []
-        outcomes.add(copy.failed)
-    assert outcomes == {"", FORKED}
+        assert copy.view.layout == sim.simulation.nodes["b"].view.layout
+    assert leads == {False, True}
 
 
 def test_a_copy_that_would_serve_the_workload_alone_is_not_isolated():

@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from zdynamo.core.membership.membership import FORKED
 from zdynamo.errors import Refused, ZdynamoError
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.protocol.gossip import Rumor
+from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import Table
 from zdynamo.testkit import simulate
 
@@ -112,14 +112,25 @@ def test_a_crash_between_saving_the_layout_and_the_next_commit_changes_nothing()
     assert (values(sim), values(sim, "stock")) == ({None}, {"new"})
 
 
-@pytest.mark.parametrize("lead", [0, 2])
-def test_a_copy_that_has_decided_as_many_layouts_as_the_cluster_is_ignored_and_stops(lead):
+def amend_alone(sim, lead):
+    """Let the isolated first node create buckets, until its layout number is `lead` above that of the cluster."""
+    number = layout_of(sim, "b").number + lead
+    while layout_of(sim, "a").number < number:
+        sim.client(beside="a").create_bucket(f"alone-{layout_of(sim, 'a').number}", conflict="lww")
+    assert layout_of(sim, "a").number == number
+
+
+def rejoin(sim):
+    sim.heal()
+    sim.run_until(lambda: layout_of(sim, "a") == layout_of(sim, "b"))
+    sim.wait_until_ready()
+
+
+@pytest.mark.parametrize("lead", [0, 1, 3])
+def test_a_copy_that_has_decided_as_many_layouts_as_the_cluster_imposes_none_and_recovers(lead):
     sim = with_busy_copy_of_the_single_node()
     layout, copy = layout_of(sim, "b"), sim.simulation.nodes["a"]
-    sim.client(beside="a").create_bucket("carts", conflict="lww")
-    while layout_of(sim, "a").number < layout.number + lead:
-        sim.client(beside="a").set_bucket("carts", expiry_ms=1_000 * layout_of(sim, "a").number)
-    assert layout_of(sim, "a").number == layout.number + lead
+    amend_alone(sim, lead)
 
     sim.simulation.withheld = frozenset({Table, Rumor})  # Requests arrive first.
     sim.heal()
@@ -127,25 +138,58 @@ def test_a_copy_that_has_decided_as_many_layouts_as_the_cluster_is_ignored_and_s
     sim.client(via="b", deadline_ms=300).put_many({f"cart:{number}": 1 for number in range(20)}, return_exceptions=True)
     sim.simulation.nodes["b"].on_gossip("a", Rumor(copy.view.cluster, copy.view.me.id, (), copy.view.layout))
     sim.simulation.withheld = frozenset()
-    sim.run_until(lambda: copy.failed)
+    rejoin(sim)
+    sim.kill("c")
 
-    assert copy.failed == FORKED
-    assert layout_of(sim, "b") == layout
+    assert (layout_of(sim, "a").places, layout_of(sim, "a").buckets) == (layout.places, layout.buckets)
     assert (values(sim), values(sim, "stock")) == ({None}, {"new"})
 
 
-def test_the_writes_of_a_stopped_fork_can_be_read_out_of_reach_of_the_cluster():
+def test_a_fork_serves_nothing_until_the_cluster_has_passed_it_and_may_lose_power_at_each_layout():
     sim = with_busy_copy_of_the_single_node()
-    copy = sim.simulation.nodes["a"]
-    sim.client(beside="a").put_many(dict.fromkeys(KEYS, "only here"))
-    while layout_of(sim, "a").number < layout_of(sim, "b").number:
-        sim.client(beside="a").create_bucket(f"bucket-{layout_of(sim, 'a').number}", conflict="lww")
+    amend_alone(sim, 2)
+    disk = sim.simulation.disks["a"]
+    sim.simulation.withheld = frozenset({LayoutAccept})
     sim.heal()
-    sim.run_until(lambda: copy.failed == FORKED)
+    sim.run_until(lambda: disk.kept.fork)
+    sim.run(2_500)
+    with pytest.raises(Refused, match="waiting for contact"):
+        sim.client(via="a", deadline_ms=200).get(KEYS[0])
 
-    start_alone(sim, copy.disk)
+    sim.simulation.withheld, sim.simulation.tick_ms = frozenset(), 1
+    while disk.kept.fork:
+        sim.run_until(lambda number=disk.kept.layout.number: disk.kept.layout.number > number)
+        sim.cut_power("a")
+        sim.start("a")
+    sim.simulation.tick_ms = 100
+    sim.wait_until_ready()
+    sim.kill("c")
 
-    assert values(sim, beside="a") == {"only here"}
+    assert (values(sim), values(sim, "stock")) == ({None}, {"new"})
+
+
+@pytest.mark.parametrize(("joining", "lead"), [("bc", 0), ("bc", 3), ("b", 1)])
+def test_the_returned_disk_of_a_sole_owner_restores_the_writes_that_only_it_has(joining, lead):
+    sim = simulate(nodes=1, n=3, partitions=4)
+    begin_join(sim, joining)
+    sim.isolate("a")
+    sim.simulation.withheld = frozenset()
+    sim.run_until(lambda: layout_of(sim, "a").step == "rest", 120_000)
+    sim.client(beside="a").put_many(dict.fromkeys(KEYS, "only here"))
+    amend_alone(sim, 2 + lead)  # The other nodes need two layouts to complete the join.
+    sim.kill("a")
+    disk = sim.simulation.disks["a"]
+    sim.heal()
+    sim.start("a", empty=True)
+    sim.run(10_000)
+    sim.client(beside="b").put("later", 1)
+    assert disk.kept.layout.number == layout_of(sim, "b").number + lead
+
+    sim.simulation.revert_disk("a", disk)
+    sim.start("a")
+    sim.run(10_000)
+
+    assert (values(sim), sim.client(beside="a").get("later").value) == ({"only here"}, 1)
 
 
 def test_a_snapshot_from_the_first_join_rolls_nothing_back():

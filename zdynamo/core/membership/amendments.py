@@ -36,10 +36,12 @@ class Amendments:
         return self.tick(now_ms)
 
     def tick(self, now_ms: int) -> list[MembershipEffect]:
-        """Propose a pending readmission if it is due and still necessary."""
+        """Propose an empty amendment until the layout has passed this node's fork, and then a pending readmission."""
+        layout, me = self._cluster.joined_layout, self._cluster.me.id
+        if self._cluster.fork:
+            return self._paxos.propose(amended(layout, layout.buckets, layout.voter_ids), now_ms)
         if not self._voter_id or not self._paxos.is_due(now_ms):
             return []
-        layout, me = self._cluster.joined_layout, self._cluster.me.id
         voter_ids = dict(layout.voter_ids)
         is_member = me in layout.member_ids
         if not (is_member and layout.has_linearizable("active")) or voter_ids.get(me) == self._voter_id:

@@ -18,6 +18,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import LayoutOutdated
+from zdynamo.protocol.layouts import PaxosMessage
 from zdynamo.protocol.peer import (
     FetchReplica,
     FetchReplicas,
@@ -61,6 +62,8 @@ class Fence(Component):
     def screen(self, sender: NodeId, message: PeerMessage) -> list[Effect] | None:
         """Return the effects of dropping or deferring a message, or None if even an old copy may process it."""
         placement = self._placement
+        if placement.view.is_forked and isinstance(message, PaxosMessage):  # The router has the cluster's layout.
+            return None
         if placement.is_only_voter and sender not in self._agreed and type(message) not in (*CONTROL, Refusal):
             return [outdated(sender, placement)]  # This requests its table.
         if placement.awaits_members and isinstance(message, Read):
