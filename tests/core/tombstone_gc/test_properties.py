@@ -24,7 +24,7 @@ from zdynamo.simulation.disk import SimulatedStore
 
 OWNERS = "abc"
 FIVE = "abcde"
-LIMITS = NodeLimits(reap_interval_ms=100)
+LIMITS = NodeLimits(reap_interval_ms=100, sloppy=True)  # Any owner coordinates a delete, and fallbacks count.
 NAMES = [b"one", b"two"]
 KEYS = [storage_key(b"default", name, PARTITIONS, grouped=()) for name in NAMES]
 RECORDS = (StoreReplica, StoreHint, ReplayHint, ReplicaFetched, PartitionPage)

@@ -100,6 +100,10 @@ class RoundTrips(Component):
         delays_ms = sorted(self.delay_ms(other) for other in recent)
         return max(0, excess_ms - 2 * delays_ms[needed - 1]) if 0 < needed <= len(delays_ms) else 0
 
+    def is_delayed(self, peer: NodeId) -> bool:
+        """Return True if all recent pings of a peer took much longer than its distance explains."""
+        return self.far_ms.get(peer, 0) > near_limit_ms(self.usual_ms(peer))
+
     def delay_ms(self, peer: NodeId) -> int:
         """Return the part of a peer's latest ping that its distance does not explain."""
         return self._slowest_ping(peer).duration_ms - self.usual_ms(peer)
