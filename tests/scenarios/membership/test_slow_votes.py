@@ -64,3 +64,17 @@ def test_partitions_move_to_a_node_whose_fsyncs_take_seconds():
     sim.run_until(lambda: len(sim.simulation.nodes["a"].view.layout.voters) == 3, at_most_ms=120_000)
 
     assert {name for key in range(20) for name in sim.owners(str(key))} == set("acd")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("sync_ms", [1_000, 2_000])
+def test_a_slow_receiver_keeps_its_transfers_if_writes_need_all_owners(sync_ms):
+    sim = simulate(nodes=3, partitions=8, w=3)
+    sim.client().put_many(dict.fromkeys(map(str, range(60)), "v" * 1_000))
+    sim.join("d")
+    sim.simulation.disks["d"].sync_ms = sync_ms
+
+    sim.run_until(lambda: len(sim.simulation.nodes["a"].view.layout.voters) == 4, at_most_ms=200_000)
+
+    steps = [event.fields["step"] for _, _, event in sim.simulation.notes if event.name == "layout.decided"]
+    assert steps.count("taking") == 1
