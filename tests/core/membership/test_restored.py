@@ -38,6 +38,17 @@ def test_only_a_node_that_rejoins_the_original_cluster_has_forgotten_votes(clust
     assert (saved.layout, saved.level) == (BACKUP.layout, NEWEST)
 
 
+@pytest.mark.parametrize(
+    ("cluster", "listed", "removed"), [("new", (), ["c"]), (CLUSTER, ("c",), ["c"]), (CLUSTER, (), [])]
+)
+def test_an_owner_without_a_record_counts_as_removed_unless_its_record_may_still_arrive(cluster, listed, removed):
+    backup = backed_up("backup", replace(topology(), members=topology().members[:2], removed=listed))
+
+    saved = backup.membership_of(member("b"), cluster)
+
+    assert [record.id for record in saved.records if record.status == "removed"] == removed
+
+
 def statuses(nodes, *, w=2, recovering=""):
     """Return the statuses of nodes that run 0.12, and therefore report only their default W."""
     described = (description(node, partitions__recovering=node in recovering) for node in nodes)
