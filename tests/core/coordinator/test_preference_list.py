@@ -42,7 +42,7 @@ def build_case(names: str, states: States, partition: int) -> tuple[PreferenceLi
 
 def chosen(names: str, states: States, partition: int) -> tuple[WriteTargets, Placement, bytes]:
     preference_list, placement, key = build_case(names, states, partition)
-    return preference_list.write_targets(key), placement, key
+    return preference_list.write_targets(key, is_strict=False), placement, key
 
 
 def members(names: str) -> st.SearchStrategy[States]:
@@ -197,7 +197,7 @@ def test_a_fallback_is_alone_on_its_machine_and_replaces_an_owner_there_first(ho
 
     for lost, partition in product(combinations(names[1:], 3), range(PARTITIONS)):
         owners = placement.writers[partition]
-        targets = list_of(placement, lost).write_targets(partition.to_bytes(2, "big"))
+        targets = list_of(placement, lost).write_targets(partition.to_bytes(2, "big"), is_strict=False)
 
         machines = [host[node] for node in ("a", *targets.owners, *targets.hints)]
         hints = targets.hints if "a" in owners else targets.hints | {"a": targets.own_hints}

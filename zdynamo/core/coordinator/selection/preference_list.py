@@ -46,14 +46,14 @@ class PreferenceList(Component):
         self._bytes_to = bytes_to
         self._peer_bytes_max = limits.peer_bytes_max
 
-    def write_targets(self, key: bytes) -> WriteTargets:
-        """Return the owners and fallbacks that should receive a write of a storage key."""
+    def write_targets(self, key: bytes, *, is_strict: bool) -> WriteTargets:
+        """Return the owners and fallbacks that should receive a write. If it `is_strict`, only the owners count."""
         placement = self._placement
         number, limit, bytes_to, lost = partition_of_storage_key(key), self._peer_bytes_max, self._bytes_to, self._lost
         owners, up = placement.writers[number], placement.writers_up[number]
         is_owner = placement.me in owners
         reachable = [owner for owner in up if owner not in lost]
-        if not is_owner:  # This node's copy counts for its machine.
+        if not (is_owner or is_strict):  # This node's copy counts for its machine.
             reachable = [owner for owner in reachable if not placement.machines.is_colocated(owner, [placement.me])]
         chosen = [owner for owner in reachable if bytes_to[owner] < limit]
         if is_owner and len(reachable) + 1 == len(owners):
