@@ -48,6 +48,18 @@ def test_a_put_does_not_succeed_without_that_owner(coordinator):
         db.put("x", "new", deadline_ms=300)
 
 
+def test_each_put_of_a_batch_fails_as_soon_as_that_owner_is_down():
+    sim = cluster_with_one_current_copy()
+    sim.wait_until_down("b")
+    db, began_ms = sim.client(via="a"), sim.time_ms
+
+    results = db.put_many(dict.fromkeys(KEYS, "new"), return_exceptions=True)
+
+    assert ["recovering: a" in str(error) for error in results.values()] == [True] * len(KEYS)
+    assert sim.time_ms - began_ms < 1_000
+    assert sim.simulation.duplicate_responses == 0
+
+
 def test_a_sloppy_put_succeeds_without_that_owner():
     sim = cluster_with_one_current_copy(sloppy=True)
     db = sim.client(via="c")
