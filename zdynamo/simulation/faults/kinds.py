@@ -9,7 +9,7 @@ from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
 from zdynamo.simulation.faults.copies import ISOLATED_COPY, isolated_copy
-from zdynamo.simulation.faults.members import JOINING, MEMBER_KINDS
+from zdynamo.simulation.faults.members import JOINING, MEMBER_KINDS, erase_disk
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.node import PausePoint
@@ -90,7 +90,7 @@ def _outage(faults: FaultSchedule) -> ActiveFault:
         faults.random.choice((simulation.kill, simulation.reboot))(name)
     for name in lost:
         faults.losing.add(name)
-        simulation.disks[name] = simulation.make_disk(name)
+        erase_disk(faults, name)
     if len(lost) == 1 and faults.random.random() < 0.5:
         faults.up(lost[0], first=True)
     description = f"all nodes; lost: {', '.join(lost) or 'nothing'}"
@@ -293,7 +293,7 @@ def _lost_disk(faults: FaultSchedule) -> ActiveFault:
     name = faults.victim(losing=True)
     faults.kill(name, losing=True)
     simulation = faults.simulation
-    simulation.disks[name] = simulation.make_disk(name)
+    erase_disk(faults, name)
     full = faults.random.random() < 0.3
 
     def end() -> None:

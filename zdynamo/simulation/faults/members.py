@@ -215,6 +215,27 @@ def _until_removed(faults: FaultSchedule, name: str, node: NodeId) -> None:
         faults.simulation.at(faults.simulation.time_ms + CHANGE_RETRY_MS, _until_removed, faults, name, node)
 
 
+def erase_disk(faults: FaultSchedule, name: str) -> None:
+    """Give a stopped node an empty disk. If it then joins under a new ID, remove the old one, as an operator would.
+
+    That happens only if its seed has never heard of it.
+    """
+    simulation, node = faults.simulation, faults.simulation.disks[name].kept.node
+    is_known = all(any(record.id == node for record in disk.kept.records) for disk in simulation.disks.values())
+    simulation.disks[name] = simulation.make_disk(name)
+
+    def remove_former_id() -> None:
+        disk = simulation.disks.get(name)
+        is_listed = any(member.record.id == node for view in simulation.views for member in view.members)
+        if disk and not (disk.kept.cluster and is_listed):
+            simulation.at(simulation.time_ms + CHANGE_RETRY_MS, remove_former_id)
+        elif disk and disk.kept.node != node:
+            _until_removed(faults, name, node)
+
+    if not is_known:
+        remove_former_id()
+
+
 FAILED_JOINS: dict[str, FaultKind] = {
     CANCELLED_JOIN: _cancelled_join,
     "killed-join": _killed_join,
