@@ -68,9 +68,9 @@ def test_a_copy_of_a_result_or_event_has_the_same_value(db, bucket, annotation, 
     assert results[0].value
 
 
-def test_a_copy_of_unmerged_siblings_still_names_its_bucket(db):
+def test_a_copy_of_unmerged_siblings_still_raises_siblings_found(db):
     for found in copies_of(db.get(KEY, bucket="unmerged")):
-        with pytest.raises(errors.SiblingsFound, match="bucket set unmerged"):
+        with pytest.raises(errors.SiblingsFound, match="linearizable"):
             _ = found.value
 
 

@@ -291,7 +291,7 @@ def test_a_resolver_receives_instances(db):
     def prefer_paid(siblings):
         return max(siblings, key=lambda order: order.state is State.PAID)
 
-    with pytest.raises(SiblingsFound, match="conflicts"):
+    with pytest.raises(SiblingsFound, match="2 siblings"):
         _ = orders.get("k").value
     assert orders.get("k", resolver=prefer_paid).value == PAID
     assert orders.update("k", lambda order: order, resolver=prefer_paid) == PAID

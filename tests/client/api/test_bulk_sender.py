@@ -7,6 +7,7 @@ from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_put
 from zdynamo.client.engine.flow.limits import value_bytes_of
 from zdynamo.client.engine.outcomes import NOT_STARTED, DeadlinePassed
+from zdynamo.core.membership.membership import CONTACT_MS
 from zdynamo.protocol.client import Done, OutcomeUnknown, Overloaded, QuorumNotMet, Refused
 from zdynamo.testkit import simulate
 
@@ -190,7 +191,7 @@ def test_a_short_loss_of_the_quorum_fails_no_write(earlier_puts, outage_ms):
     sim.stop("b")
     sim.stop("c")
     sim.wait_until_down("c")
-    sim.simulation.at(sim.time_ms + outage_ms, lambda: sim.start("b"))
+    sim.simulation.at(sim.time_ms + outage_ms - CONTACT_MS, lambda: sim.start("b"))  # It first waits for c.
 
     outcomes = db._run(sender.send(puts))
 
