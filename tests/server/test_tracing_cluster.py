@@ -109,9 +109,15 @@ def test_a_batch_is_one_trace(recorder: Recorder) -> None:
 
 def test_a_delete_reads_and_writes_in_one_trace(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, raw_client(cluster, "a") as client:
-        client.ask(put(b"key", trace=context(sampled=False)))
+        topology = client.topology()
+        key = next(  # Another node would forward the delete to the first owner.
+            key
+            for key in (b"%d" % number for number in range(1_000))
+            if topology.owners[partition_of(b"default", key, topology.constants.partitions)][0] == topology.answered_by
+        )
+        client.ask(put(key, trace=context(sampled=False)))
 
-        client.ask(delete(b"key", trace=context()))
+        client.ask(delete(key, trace=context()))
 
         eventually(lambda: recorder.trees() == [("zdynamo.delete", [FETCH, FETCH, STORE, STORE])])
 
