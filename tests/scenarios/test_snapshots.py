@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from zdynamo.core.replica import marks
+from zdynamo.core.settings import MembershipTiming
 from zdynamo.errors import ZdynamoError
 from zdynamo.protocol.peer import Hello
 from zdynamo.testkit import simulate
@@ -65,6 +66,30 @@ def test_a_reverted_node_serves_nothing_old_although_its_witness_is_the_last_to_
 
     assert early <= {2}
     assert (read(sim, bucket), old_copies(sim)) == ({2}, {"a"})
+
+
+@pytest.mark.parametrize("fsync_ms", [0, 30])
+@pytest.mark.parametrize(("reverted", "witness"), ["ab", "ba"])
+def test_a_snapshot_that_lacks_only_the_last_linearizable_write_before_a_crash_is_detected(reverted, witness, fsync_ms):
+    sim = simulate(partitions=4, buckets=BUCKETS, without=("hinted_handoff", "anti_entropy"))
+    sim.simulation.draw_sync_ms = lambda: fsync_ms
+    sim.stop("c")
+    db = sim.client(beside="b")
+    for _ in range(2):
+        db.put(KEYS[0], 1, bucket="stock")
+        sim.run(3 * marks.FINAL_MS)
+    db.put(KEYS[0], 1, bucket="stock")
+    snapshot = sim.simulation.disks[reverted].copy(snapshot=True)
+    db.put(KEYS[0], 2, bucket="stock")
+    sim.run(MembershipTiming().ping_ms)  # The other owner hears of a proposer's own vote only with its next frame.
+
+    sim.simulation.revert_disk(reverted, snapshot)
+    sim.start(reverted)
+    sim.start("c")
+    sim.wait_until_ready()
+    sim.stop(witness)
+
+    assert (sim.client(via="c").get(KEYS[0], bucket="stock").value, old_copies(sim)) == (2, {reverted})
 
 
 @pytest.mark.parametrize("fault", ["stop", "cut_power"])

@@ -103,7 +103,7 @@ class Turn:
         """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
         if self._clock.last > self._replica.latest_write:
             self._replica.record_latest_write()
-        if self._syncs.now_ms >= self._marks.due_ms and self._store.has_staged:
+        if (self._syncs.has_vote or self._syncs.now_ms >= self._marks.due_ms) and self._store.has_staged:
             self._marks.on_write()
         self._store.commit()
         effects, self._effects = self._effects, []

@@ -42,6 +42,7 @@ class SyncSchedule:
         self.started = self.finished = self.requested = self.required = 0  # The number of the latest such fsync.
         self.last_commit = 0  # The fsync of the latest commit under the `always` durability.
         self.unsynced: dict[bytes, int] = {}  # The keys whose requested fsync has not finished, with its number.
+        self.has_vote = False  # A register or a promise has been written since the last mark (`replica/marks.py`).
         self.is_running = False
         self.is_behind = False  # At the last `update`, effects waited for a slow fsync.
         self.is_hung = False
@@ -82,6 +83,11 @@ class SyncSchedule:
         """Request an fsync for a key that the current turn writes."""
         self.unsynced[key] = self.requested = self.started + 1
         self.due_ms = self.now_ms
+
+    def request_for_vote(self, key: bytes) -> None:
+        """Request an fsync for a register or a promise that the current turn writes."""
+        self.has_vote = True
+        self.request(key)
 
     def require(self) -> None:
         """Make acknowledgements wait until all commits so far, and that of the current turn, are on disk."""

@@ -19,7 +19,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Mark
 
 KEY = OWN_KEYS + b"marks"
-INTERVAL_MS = 100  # Minimum time between the marks that accompany writes.
+INTERVAL_MS = 100  # Minimum time between the marks that accompany writes. A commit with a vote always has one.
 FINAL_MS = 1_000  # After this pause, one more mark covers the last writes, and saves the peers' marks for them.
 STALL_FACTOR = 10  # After a stall, that pause is this many times as long as the stall.
 GENERATIONS_MAX = 32  # The marks of earlier generations are forgotten, and prove nothing.
@@ -45,7 +45,7 @@ class Marks(Component):
         self._paused_at_ms = 0  # When the writes count as paused, unless another one follows.
         self._generation = 0
         self.latest = nonce % 2**62
-        self._fsync = 0  # The fsync that covers the latest mark.
+        self._unsynced: dict[int, int] = {}  # The last mark that each unfinished fsync covers.
         self._durable = 0
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
@@ -58,13 +58,14 @@ class Marks(Component):
         elif self._generation == view.me.generation:
             return
         self._generation, self.due_ms = view.me.generation, 0
-        self._stage_next()
+        self._unsynced.clear()
         self._durable = 0
+        self._stage_next()
 
     def durable(self) -> int:
         """Return the latest mark of this generation that is on disk, or 0."""
-        if self._fsync <= self._store.syncs.finished:
-            self._durable = self._saved.own.get(self._generation, 0)
+        while self._unsynced and (fsync := min(self._unsynced)) <= self._store.syncs.finished:
+            self._durable = self._unsynced.pop(fsync)
         return self._durable
 
     def heard_from(self, peer: NodeId) -> Mark | None:
@@ -79,10 +80,10 @@ class Marks(Component):
 
     def on_write(self) -> None:
         """Add the next mark to a commit that writes anyway, so that it needs no fsync of its own."""
+        self._store.syncs.has_vote = False
         self._paused_at_ms = self._step.now_ms + FINAL_MS
         self._timer.set(self._paused_at_ms)
-        if not self._store.syncs.finished < self._fsync <= self._store.syncs.started:  # Or none would ever be on disk.
-            self.advance()
+        self.advance()
 
     def _on_pause(self) -> list[Effect]:
         """Stage the final mark. If the last commit has stalled the node, first leave it time for other work."""
@@ -112,5 +113,5 @@ class Marks(Component):
         own[self._generation] = self.latest
         if len(own) > GENERATIONS_MAX:
             del own[min(own)]
-        self._fsync = self._store.syncs.started + 1
+        self._unsynced[self._store.syncs.started + 1] = self.latest
         self._store.put(KEY, msgpack.encode(self._saved))

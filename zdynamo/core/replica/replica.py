@@ -351,7 +351,7 @@ class Replica:
         key = ballot.key
         self.clock.observe(ballot.written_ms << 16)
         if self.succeed(ballot):
-            self.store.syncs.request(key)  # As for any register.
+            self.store.syncs.request_for_vote(key)
             return ""
         if self.partitions.of(key).is_stale_round(ballot.round):
             return "stale round"
@@ -389,7 +389,7 @@ class Replica:
             self.tombstones.replace(key, local, record)
         elif new.expires_ms or old.expires_ms or not new.version or not old.version:
             self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms, has_value=new.version > 0)
-        self.store.syncs.request(key)
+        self.store.syncs.request_for_vote(key)
         return ""
 
     def acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:

@@ -252,7 +252,7 @@ class Votes:
     def _save(self, partition: int, *, synced: bool = False) -> None:
         key = PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big")
         self._store.put(key, msgpack.encode(self._partitions[partition]), synced=synced)
-        self._store.syncs.request(key)
+        self._store.syncs.request_for_vote(key)
 
 
 def _is_acceptor(partition: int, placement: Placement) -> bool:
