@@ -6,6 +6,8 @@ long run also needs `--timeout 0`. Replies are compared with their types, error 
 - The members in a reply to SMEMBERS, SPOP or SSCAN are sorted, because Redis's order is arbitrary.
 - For ZRANDMEMBER, only the types and lengths are compared.
 - A time that depends on a server's clock may differ by five minutes. The generated expiries are days apart.
+
+With `redis.strict`, the writes of several keys are left out, because the gateway refuses them.
 """
 
 import os
@@ -37,9 +39,9 @@ def redis_path() -> Iterator[str]:
         yield path
 
 
-@pytest.fixture(scope="module")
-def gateway():
-    with redis_cluster() as cluster, redis_gateway(cluster) as gateway:
+@pytest.fixture(scope="module", params=[False, True], ids=["lenient", "strict"])
+def gateway(request):
+    with redis_cluster() as cluster, redis_gateway(cluster, strict=request.param) as gateway:
         yield gateway
 
 
@@ -49,13 +51,15 @@ def test_the_gateway_replies_as_redis_does(redis_path, gateway, protocol):
         for connection in (redis, client.socket):
             exchange(connection, [[b"HELLO", b"%d" % protocol]])
 
+        is_strict = gateway.server.gateway.settings.strict
         for number in range(-(-COMMANDS // EPISODE_COMMANDS)):
-            compare_episode(f"{SEED}:{protocol}:{number}", redis, client.socket)
+            compare_episode(f"{SEED}:{protocol}:{number}" + ":strict" * is_strict, redis, client.socket, is_strict)
 
 
-def compare_episode(name: str, redis: socket.socket, gateway: socket.socket) -> None:
+def compare_episode(name: str, redis: socket.socket, gateway: socket.socket, is_strict: bool) -> None:
     history: list[Request] = []
-    for pipeline in pipelines(name):
+    for generated in pipelines(name):
+        pipeline = [words for words in generated if not (is_strict and writes_several_keys(words))]
         expected, actual = exchange(redis, pipeline), exchange(gateway, pipeline)
         for index, (wanted, received) in enumerate(zip(expected, actual, strict=True)):
             history.append(pipeline[index])
@@ -83,6 +87,11 @@ def pipelines(name: str) -> Iterator[list[Request]]:
         first, *block = (episode.request(key) for _ in range(count))
         watch = [] if may_create_expired(first) else [[b"WATCH", key]]
         yield [[b"EXISTS", key], *watch, first, [b"MULTI"], *block, [b"EXEC"]]
+
+
+def writes_several_keys(words: Request) -> bool:
+    step = {b"del": 1, b"unlink": 1, b"rename": 1, b"renamenx": 1, b"mset": 2}.get(words[0].lower())
+    return step is not None and len(set(words[1::step])) > 1
 
 
 def may_create_expired(words: Request) -> bool:

@@ -15,7 +15,7 @@ await assert.rejects(client.get("wrong-type"), /WRONGTYPE/);
 await client.set("text", "a");
 const pipeline = (isIoredis ? client.pipeline() : client.multi()).incr("pipeline").incr("text");
 assert.ok(await errorOf(isIoredis ? pipeline.exec() : pipeline.execAsPipeline()));
-assert.ok(await errorOf(client.multi().incr("transaction").incr("text").exec()));
+assert.ok(await errorOf(client.multi().incr("transaction")[isIoredis ? "llen" : "lLen"]("transaction").exec()));
 assert.deepEqual([await client.get("pipeline"), await client.get("transaction")], ["1", "1"]);
 
 await assert.rejects(evaluate("return redis.error_reply('ERR failing-script')", "script"), /failing-script/);

@@ -97,7 +97,7 @@ def test_the_error_of_one_command_does_not_repeat_a_pipeline(client, transaction
         pipeline = client.pipeline(transaction=transaction).incr("count")
 
         with pytest.raises(ResponseError, match="on purpose"):
-            pipeline.eval(f"return redis.error_reply('{code} on purpose')", 1, "other").execute()
+            pipeline.eval(f"return redis.error_reply('{code} on purpose')", 1, "count").execute()
 
         assert client.get("count") == b"1"
 

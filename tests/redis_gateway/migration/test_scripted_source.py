@@ -125,6 +125,12 @@ def test_the_check_lists_only_commands_that_an_application_would_miss():
     assert list(unsupported_commands(calls).items()) == [("xinfo|stream", 2), ("subscribe", 1)]
 
 
+def test_the_check_lists_the_commands_that_are_refused_by_default():
+    refused = {"mset": 3, "rename": 2, "renamenx": 1}
+
+    assert unsupported_commands(refused | {"mget": 1, "del": 1, "multi": 1}) == refused
+
+
 @pytest.mark.parametrize(
     ("ids", "subscriptions", "reported"), [(2, 2, {}), (2, 3, {"subscribe": 1}), (0, 1, {"subscribe": 1})]
 )

@@ -81,8 +81,8 @@ def test_each_connection_has_only_the_rights_of_its_token(gateway: RunningGatewa
     with gateway.connect() as writer:
         assert writer.pipeline(f"AUTH {WRITER}", "SET rights 1") == [OK, OK]
 
-        refused = client.pipeline("SET rights 2", "MSET rights 2 b 2", "FLUSHDB", "EVAL 'return 1' 1 rights")
-        refused += client.pipeline("MULTI", "DEL rights", "DEL b", "EXEC")[3:]
+        refused = client.pipeline("SET rights 2", "MSET rights 2 rights 3", "FLUSHDB", "EVAL 'return 1' 1 rights")
+        refused += client.pipeline("MULTI", "DEL rights", "INCR rights", "EXEC")[3:]
         refused += writer.pipeline("SELECT 1", "GET rights", "WATCH rights", "KEYS *")[1:]
 
     assert [*map(code_of, refused)] == ["NOPERM"] * 8

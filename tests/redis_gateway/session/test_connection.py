@@ -124,8 +124,8 @@ async def test_a_full_process_stops_gathering_a_large_reply(cluster: InProcessCl
     async with unbound_server(cluster) as server:
         server.gateway.buffers = BufferBudget(bytes_max=MIB // 2)
         peer = Peer(server)
-        peer.send(request("MSET", "large1", VALUE, "large2", VALUE, "large3", VALUE))
-        assert await peer.replies() == [OK]
+        peer.send(*(request("SET", f"large{number}", VALUE) for number in (1, 2, 3)))
+        assert await peer.replies() == [OK] * 3
 
         peer.send("MGET large1 large2 large3", "PING")
 
@@ -213,7 +213,7 @@ async def test_the_end_of_input_closes_after_all_complete_requests_are_answered(
 
 @in_event_loop
 async def test_a_lost_connection_completes_a_started_command_and_drops_later_ones(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         peer = Peer(server)
         peer.send("MSET " + " ".join(f"lost{index} 1" for index in range(WINDOW + 1)), "SET later 1")
 
@@ -244,7 +244,7 @@ async def test_shutdown_finishes_the_commands_in_progress_and_refuses_the_others
 
 @in_event_loop
 async def test_interrupted_commands_report_whether_they_may_have_written(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         data, flushing = Peer(server), Peer(server)
         data.send("GET a", "SET interrupted 1", "FLUSHDB", "SET later 1")
         flushing.send("SELECT 9", "FLUSHDB")

@@ -13,7 +13,7 @@ from zdynamo.redis.replies import OK, QUEUED, Error
 from zdynamo.redis.resp import REPLY_BYTES_MAX
 from zdynamo.redis.session.fanout import TOO_LARGE
 from zdynamo.redis.session.keyless import PONG
-from zdynamo.redis.session.pipeline import EXTRA_JOBS_MAX, INTERNAL_ERROR, STALE, TURN_REQUESTS_MAX, WINDOW
+from zdynamo.redis.session.pipeline import EXTRA_JOBS_MAX, INTERNAL_ERROR, SKIPPED, STALE, TURN_REQUESTS_MAX, WINDOW
 from zdynamo.testkit.cluster import InProcessCluster
 
 MIB = 2**20
@@ -21,7 +21,7 @@ MIB = 2**20
 
 @in_event_loop
 async def test_commands_run_concurrently_up_to_the_window_and_in_order_per_key(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         peer = Peer(server)
 
         peer.send(*(f"INCR order{index % 3}" for index in range(WINDOW + 50)))
@@ -32,7 +32,7 @@ async def test_commands_run_concurrently_up_to_the_window_and_in_order_per_key(c
 
 @in_event_loop
 async def test_a_later_command_does_not_overtake_the_waiting_part_of_an_mset(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         peer = Peer(server)
 
         peer.send("MSET " + " ".join(f"part{index} 1" for index in range(WINDOW + 1)), f"INCR part{WINDOW}")
@@ -49,7 +49,7 @@ async def test_a_later_command_does_not_overtake_the_waiting_part_of_an_mset(clu
 async def test_only_keyless_commands_and_watch_are_barriers(
     cluster: InProcessCluster, between: list[str], running: int
 ) -> None:
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         peer = Peer(server)
 
         peer.send("GET a", *between, "GET b")
@@ -66,17 +66,6 @@ async def test_a_listing_sees_exactly_the_earlier_writes(cluster: InProcessClust
         peer.send("SELECT 3", "SET a 1", "FLUSHDB", "SET b 1", "KEYS *", "SET c 1")
 
         assert await peer.replies() == [OK, OK, OK, OK, [b"b"], OK]
-
-
-@in_event_loop
-async def test_strict_mode_runs_one_command_at_a_time(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster, strict=True) as server:
-        peer = Peer(server)
-
-        peer.send("GET a", "GET b", "PING")
-
-        assert peer.pipeline.caller.running == 1
-        assert await peer.replies() == [None, None, PONG]
 
 
 @in_event_loop
@@ -103,9 +92,10 @@ async def test_commands_are_counted_by_name_and_outcome(cluster: InProcessCluste
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("strict", [False, True])
 @in_event_loop
-async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster) as server:
+async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: InProcessCluster, strict: bool) -> None:
+    async with unbound_server(cluster, strict=strict) as server:
         now_ms = 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
         watcher = asyncio.create_task(server.gateway.stalls.watch())
@@ -114,21 +104,22 @@ async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: 
         waiting.send("GET stale", "PING", "SET stale 1")
 
         now_ms += TIMEOUT_MS
+        last = Error(SKIPPED.encode()) if strict else STALE
         late.send("GET stale", "SET stale 1", "MULTI", "SET stale 1", "EXEC", "FLUSHDB", "EVAL 'return 1' 1 stale")
         assert await waiting.replies() == [None, PONG, STALE]
-        assert await late.replies() == [None, STALE, OK, QUEUED, STALE, STALE, STALE]
+        assert await late.replies() == [None, STALE, OK, QUEUED, STALE, STALE, last]
 
         for _ in range(4):
             now_ms += 500
             server.gateway.stalls.waited_ms()
-        late.send("INCR stale")
-        assert await late.replies() == [1]
+        late.send("INCR stale", "DEL stale")
+        assert await late.replies() == [1, 1]
         watcher.cancel()
 
 
 @in_event_loop
 async def test_a_command_that_was_partly_written_has_an_unknown_outcome(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         now_ms = 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
         watcher = asyncio.create_task(server.gateway.stalls.watch())
@@ -144,10 +135,11 @@ async def test_a_command_that_was_partly_written_has_an_unknown_outcome(cluster:
         watcher.cancel()
 
 
+@pytest.mark.parametrize("strict", [False, True])
 @in_event_loop
-async def test_an_outage_gives_one_error_per_command_and_never_nil() -> None:
+async def test_an_outage_gives_one_error_per_command_and_never_nil(strict: bool) -> None:
     with redis_cluster() as cluster:
-        async with unbound_server(cluster, timeout_ms=50) as server:
+        async with unbound_server(cluster, timeout_ms=50, strict=strict) as server:
             cluster.stop("a")
             peer = Peer(server)
 
@@ -163,7 +155,7 @@ async def test_an_outage_gives_one_error_per_command_and_never_nil() -> None:
 @in_event_loop
 async def test_one_oversized_key_prevents_the_writes_to_the_other_keys(cluster: InProcessCluster) -> None:
     long = "k" * 4097
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         peer = Peer(server)
 
         peer.send(f"MSET short 1 {long} 1", "MULTI", "SET short 1", f"SET {long} 1", "EXEC", "GET short")
@@ -176,7 +168,7 @@ async def test_one_oversized_key_prevents_the_writes_to_the_other_keys(cluster: 
 @in_event_loop
 async def test_an_oversized_reply_becomes_an_error_that_reveals_a_write(cluster: InProcessCluster) -> None:
     mget = "MGET" + " large" * (REPLY_BYTES_MAX // MIB)
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         peer = Peer(server)
 
         peer.send(request("SET", "large", bytes(MIB)), mget, f"{mget} other", "MULTI", "INCR wrote", mget, "EXEC")
@@ -199,8 +191,11 @@ async def test_a_bug_fails_one_command_and_is_logged(cluster: InProcessCluster) 
         assert [each["error"] for each in logs if "traceback" in each] == ["IndexError"] * 2
 
 
+@pytest.mark.parametrize("strict", [False, pytest.param(True, marks=pytest.mark.slow)])
 @in_event_loop
-async def test_random_commands_each_get_one_reply_and_release_their_memory(cluster: InProcessCluster) -> None:
+async def test_random_commands_each_get_one_reply_and_release_their_memory(
+    cluster: InProcessCluster, strict: bool
+) -> None:
     chance = random.Random(1)
     names = "MULTI EXEC EXEC DISCARD WATCH UNWATCH GET SET MGET MSET DEL INCR HELLO AUTH SELECT CLIENT CONFIG INFO NO"
     words = ["a", "b", "''", "1", "3", "GET", "ID", "SETNAME", "AUTH", "*"]
@@ -208,7 +203,7 @@ async def test_random_commands_each_get_one_reply_and_release_their_memory(clust
         " ".join([name, *chance.choices(words, k=chance.randrange(4))])
         for name in chance.choices(names.split(), k=1500)
     ]
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=strict) as server:
         peer = Peer(server)
 
         with capture_logs() as logs:
@@ -223,7 +218,7 @@ async def test_random_commands_each_get_one_reply_and_release_their_memory(clust
 @pytest.mark.parametrize(("command", "extra"), [("SCARD k", 10), ("SCARD k{}", 0), ("SMEMBERS k", 0)])
 @in_event_loop
 async def test_only_light_commands_in_a_streak_exceed_the_window(cluster, command, extra):
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         others = server.gateway.extra_jobs = EXTRA_JOBS_MAX - 10
         peer = Peer(server)
         peer.send(*["SCARD k"] * 20)

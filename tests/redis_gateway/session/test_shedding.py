@@ -62,7 +62,7 @@ def pass_time(server):
 @pytest.mark.parametrize("is_reset", [False, True])
 @in_event_loop
 async def test_a_retry_storm_sheds_new_pipelines_whole_but_no_single_command(cluster, is_reset):
-    async with unbound_server(cluster) as server:
+    async with unbound_server(cluster, strict=False) as server:
         older = Peer(server)
         for _ in range(STORM_CALLERS + 1):
             pass_time(server)

@@ -1,4 +1,4 @@
-"""MULTI, EXEC, DISCARD, WATCH and strict mode."""
+"""MULTI, EXEC, DISCARD and WATCH."""
 
 import hashlib
 
@@ -28,15 +28,15 @@ def run_block(client: RedisClient, *lines: str) -> object:
     return reply
 
 
-def test_a_block_returns_its_replies_in_order(client: RedisClient) -> None:
-    reply = run_block(client, "MSET a 1 b 2", "INCR b", "PING", "MGET b a b", "DEL a a", "GET a")
+def test_a_block_returns_its_replies_in_order(lenient: RedisClient) -> None:
+    reply = run_block(lenient, "MSET a 1 b 2", "INCR b", "PING", "MGET b a b", "DEL a a", "GET a")
 
     assert reply == [OK, 3, PONG, [b"3", b"1", b"3"], 1, None]
-    assert run_block(client) == []
+    assert run_block(lenient) == []
 
 
 def test_a_run_time_error_is_one_element_of_the_reply(client: RedisClient, key: str) -> None:
-    reply = run_block(client, f"SET {key} x", f"INCR {key}", "PING a b", "MSET a b c", "GET ''", f"APPEND {key} y")
+    reply = run_block(client, f"SET {key} x", f"INCR {key}", "PING a b", f"MSET {key} b c", "GET ''", f"APPEND {key} y")
 
     assert [reply[0], *map(code_of, reply[1:-1]), reply[-1]] == [OK, "ERR", "ERR", "ERR", "ERR", 2]
 
@@ -237,7 +237,7 @@ async def test_the_watch_of_an_absent_key_is_renewed_while_the_key_is_unchanged(
 
 
 def test_multi_key_blocks_are_counted_and_the_first_is_logged(cluster: InProcessCluster) -> None:
-    with capture_logs() as logs, redis_gateway(cluster) as gateway, gateway.connect() as client:
+    with capture_logs() as logs, redis_gateway(cluster, strict=False) as gateway, gateway.connect() as client:
         run_block(client, "GET secret", "GET secret")
         run_block(client, "GET secret", "GET b", "GET c")
         run_block(client, "MGET secret b")
@@ -245,11 +245,3 @@ def test_multi_key_blocks_are_counted_and_the_first_is_logged(cluster: InProcess
     assert gateway.metrics.multi_key_blocks == 2
     assert [each["keys"] for each in logs if each["event"] == "redis.multi_key_block"] == [3]
     assert "secret" not in str(logs)
-
-
-def test_strict_mode_refuses_blocks_and_mset_with_several_keys(cluster: InProcessCluster, key: str) -> None:
-    with redis_gateway(cluster, strict=True) as gateway, gateway.connect() as client:
-        assert code_of(client.call("MSET", key, 1, f"{key}2", 1)) == "CROSSSLOT"
-        assert code_of(run_block(client, f"SET {key} 1", f"SET {key}2 1")) == "CROSSSLOT"
-        assert client.call("MGET", key, f"{key}2") == [None, None]
-        assert run_block(client, f"MSET {key} 1 {key} 2", f"INCR {key}") == [OK, 3]

@@ -19,9 +19,12 @@ ADMINISTRATION = {
     "slaveof", "slowlog", "sync", FIELD_EXPIRY.lower(),
 }  # fmt: skip
 ONLY_FOR_SENTINEL = {"subscribe", "psubscribe"}  # The gateway refuses an application's channels.
-SUPPORTED = {row.name.decode() for row in ROWS} - ONLY_FOR_SENTINEL
+SUPPORTED = {row.name.decode() for row in ROWS} - ONLY_FOR_SENTINEL - {"mset", "rename", "renamenx"}  # By default.
 TRACKING = "CLIENT TRACKING was called: unless only import --follow did so, disable client-side caching"
-UNDETECTED = "the check cannot detect scripts or transactions that use several keys: test with redis.strict = true"
+UNDETECTED = (
+    "MSET, RENAME, RENAMENX, and a DEL, UNLINK or transaction that writes several keys need redis.strict = false, and "
+    "a script can use only one key. The check cannot count the keys of a command: test the application"
+)
 GATEWAY_VERSION = (7, 0)
 NEWER = "the source is newer than Redis 7.0: the gateway refuses newer options, such as ZRANK WITHSCORE and SET IFEQ"
 SLOW_ELEMENTS = 5_000  # From this length, decoding a collection dominates the cost of a command.

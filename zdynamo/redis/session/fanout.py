@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from typing import Any
 
 from zdynamo.redis.commands import Operation, Plan
 from zdynamo.redis.database.requests import Condition
@@ -11,7 +12,8 @@ from zdynamo.redis.session.state import Session
 
 TOO_LARGE = Error(b"ERR the reply exceeds %d bytes: read less data per command" % REPLY_BYTES_MAX, is_refusal=True)
 
-Group = list[int]  # The positions in a plan of the operations on one key.
+Group = tuple[int, ...]  # The positions in a plan of the operations on one key.
+Pending = asyncio.Future[Any]  # The result of submitting a group.
 
 
 def as_unknown(error: Error) -> Error:
@@ -44,8 +46,8 @@ class Fanout:
         self._writers = 0  # The groups that may have written.
         self.reply_bytes = 0  # The size of the replies so far, if there are several groups.
         self.running = 0
-        self.unsent = [[0]] if len(operations) == 1 else _group_by_key(operations)  # The last is sent first.
-        if len(self.unsent) > 1:
+        self.unsent = [(0,)] if len(operations) == 1 else _group_by_key(operations)  # The last is sent first.
+        if len(self.unsent) > 1 and self.writes:
             _check_key_sizes(session, operations)
 
     @property
@@ -56,32 +58,22 @@ class Fanout:
     def writes(self) -> bool:
         return any(operation.writes for operation in self._operations)
 
-    def send_next(self) -> "tuple[Group, asyncio.Future[list[Reply] | None]]":
+    def send_next(self) -> tuple[Group, Pending]:
         """Submit the next group. The caller passes both results to `on_result` when the future is done."""
-        session, group = self._session, self.unsent.pop()
-        operations = [self._operations[position] for position in group]
-        future = session.gateway.database.execute(session.token, session.number, operations, condition=self._condition)
+        group = self.unsent.pop()
+        future = self._submit(group, self._condition)
         self.running += 1
         self._writers += self._group_writes(group)
         return group, future
 
-    def on_result(self, group: Group, future: "asyncio.Future[list[Reply] | None]") -> None:
+    def on_result(self, group: Group, future: Pending) -> None:
         self.running -= 1
         try:
-            replies = future.result()
+            self._store(group, future.result())
         except CommandError as error:
             if not error.may_be_applied:
                 self._writers -= self._group_writes(group)
             self.fail(error.reply)
-            return
-        self._session.gateway.isolation.has_served_command = True
-        if len(group) == len(self._operations):
-            self._replies = replies
-        elif self._failure is None:
-            assert replies is not None and self._replies is not None
-            for position, reply in zip(group, replies, strict=True):
-                self._replies[position] = reply
-            self._count_bytes(replies)
 
     def fail(self, error: Error) -> None:
         """Send no further groups. During an outage, each batch of groups would delay the error by another timeout."""
@@ -93,6 +85,20 @@ class Fanout:
         if self._failure is not None:
             return as_unknown(self._failure) if self._writers else self._failure
         return NULL_ARRAY if self._replies is None else self._plan.combine(self._replies)
+
+    def _submit(self, group: Group, condition: Condition | None) -> Pending:
+        session, operations = self._session, [self._operations[position] for position in group]
+        return session.gateway.database.execute(session.token, session.number, operations, condition=condition)
+
+    def _store(self, group: Group, replies: list[Reply] | None) -> None:
+        self._session.gateway.isolation.has_served_command = True
+        if len(group) == len(self._operations):
+            self._replies = replies
+        elif self._failure is None:
+            assert replies is not None and self._replies is not None
+            for position, reply in zip(group, replies, strict=True):
+                self._replies[position] = reply
+            self._count_bytes(replies)
 
     def _group_writes(self, group: Group) -> bool:
         if len(group) == 1:
@@ -109,10 +115,10 @@ class Fanout:
 
 
 def _group_by_key(operations: Sequence[Operation]) -> list[Group]:
-    groups: dict[bytes, Group] = {}
+    groups: dict[bytes, list[int]] = {}
     for position, operation in enumerate(operations):
         groups.setdefault(operation.key, []).append(position)
-    return list(reversed(groups.values()))
+    return list(map(tuple, reversed(groups.values())))
 
 
 def _check_key_sizes(session: Session, operations: Sequence[Operation]) -> None:

@@ -1,7 +1,8 @@
 """The ordering of one client's commands, from received bytes to reply bytes, without sockets.
 
 Replies keep the order of the requests. Commands reach the database in that order too, so commands on one key execute in
-order, while commands on different keys run concurrently.
+order. With `redis.strict`, a command on another key waits until the earlier ones have finished. Consecutive reads that
+wait are *joined* into one snapshot, which keeps their order because they all take effect at the same moment.
 
 Each batch reads and writes a whole collection, so a long pipeline needs large batches. A light command that fits its
 key's streak (`database/streaks.py`) is therefore an *extra* job, which does not count towards the connection's window.
@@ -12,6 +13,7 @@ import math
 import traceback
 from collections.abc import Callable, Coroutine
 from functools import partial
+from itertools import takewhile
 from typing import Any
 
 from msgspec import Struct
@@ -25,10 +27,11 @@ from zdynamo.redis.replies import OK, CommandError, Denial, Error, Pushes, Refus
 from zdynamo.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
 from zdynamo.redis.session import discovery, transactions
 from zdynamo.redis.session.buffers import SMALL_BYTES_MAX
-from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, as_unknown
+from zdynamo.redis.session.fanout import TOO_LARGE, Fanout, Group, Pending, as_unknown
 from zdynamo.redis.session.keyless import NOT_AUTHENTICATED
-from zdynamo.redis.session.state import STRICT, Gateway, Session
-from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step
+from zdynamo.redis.session.snapshot import CHANGING, Snapshot
+from zdynamo.redis.session.state import NOT_ATOMIC, Gateway, Session
+from zdynamo.redis.session.steps import Barrier, Conditional, Hangup, Step, join_plans
 from zdynamo.redis.session.table import Kind, Row, find_row, report_unsupported
 from zdynamo.system.monotonic import now_ms
 
@@ -39,6 +42,7 @@ TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a tur
 COMMAND_ARGUMENTS = 3  # Those of a SET. Load shedding estimates the length of a pipeline without parsing it.
 
 STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
+SKIPPED = "TRYAGAIN an earlier command of this connection failed, so this one did not run: send it again"
 SHED = b"-%b\r\n" % OVERLOADED
 SHUTTING_DOWN = Error(b"TRYAGAIN the gateway is shutting down: reconnect")
 NO_MEMORY = Error(b"TRYAGAIN too many large requests and replies are in progress: try again later")
@@ -59,6 +63,8 @@ class Job(Struct, eq=False):
     size: int  # The memory that the job occupies.
     name: bytes = b""  # Empty unless the request was dispatched.
     barrier: Barrier | None = None  # Set while the job waits for earlier ones.
+    read: Plan | None = None  # The plan of a read that has had to wait.
+    joined: int = 0  # The number of following reads that the fanout also serves.
     task: "asyncio.Task[Step] | None" = None
     writes: bool = False  # The task or the single command may write.
     fanout: Fanout | None = None
@@ -77,9 +83,9 @@ class Pipeline:
     """
 
     __slots__ = (
-        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_on_progress", "_sending",
-        "_shed_until_tick", "_stale_until", "_unwatched_until", "_window", "caller", "final_error", "is_stopped",
-        "needs_input", "output", "parser", "refusal", "session",
+        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_key", "_on_progress", "_reads_max",
+        "_sending", "_shed_until_tick", "_skipped_until", "_stale_until", "_unwatched_until", "_window", "caller",
+        "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "session",
     )  # fmt: skip
 
     def __init__(self, gateway: Gateway, on_progress: Callable[[bool], None]) -> None:
@@ -104,6 +110,9 @@ class Pipeline:
         self._window = WINDOW  # Plus one for each extra job.
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
+        self._key = b""  # If not empty, no plan waits, and those in progress use only this key.
+        self._reads_max = WINDOW  # The most reads to join. This halves if a snapshot fails, and otherwise doubles.
+        self._skipped_until = 0  # Requests before this input offset were sent before the client saw a failure.
         self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
         self._unwatched_until = 0  # Requests before this offset were sent before the client saw a WATCH fail.
 
@@ -219,9 +228,8 @@ class Pipeline:
         if self.refusal is not None:
             self._finish(job, self.refusal)
             return False
-        if self._gateway.settings.strict:
-            self._blocker = job
-        if self._start_single(job, arguments):
+        is_ordered = self._gateway.settings.strict and (len(self._jobs) > 1 or offset < self._skipped_until)
+        if not is_ordered and self._start_single(job, arguments):
             return True
         block = self.session.block
         try:
@@ -266,7 +274,7 @@ class Pipeline:
                 return False
         except Exception:  # Nothing was sent. The general path fails in the same way, and reports the failure.
             return False
-        job.name, job.writes = name, operation.writes
+        job.name, job.writes, self._key = name, operation.writes, operation.key
         self.caller.on_started()
         return True
 
@@ -286,12 +294,8 @@ class Pipeline:
 
     def _take(self, job: Job, step: Step) -> None:
         """Begin the step that leads to a job's reply."""
-        if isinstance(step, Plan):
-            job.fanout, self._sending = Fanout(self.session, step, None), job
-            if self._can_be_extra(step):
-                self._count_extra(job, is_extra=True)
-        elif isinstance(step, Conditional):
-            job.fanout, self._sending = Fanout(self.session, step.plan, step.condition), job
+        if isinstance(step, (Plan, Conditional)):
+            self._take_plan(job, step)
         elif isinstance(step, Barrier):
             job.barrier, self._blocker = step, job
         elif isinstance(step, Hangup):
@@ -300,6 +304,53 @@ class Pipeline:
             self.final_error = step.reply if isinstance(step.reply, Error) else None
         else:
             self._finish(job, step)
+
+    def _take_plan(self, job: Job, step: Plan | Conditional) -> None:
+        """Start a plan, or make it wait for its turn. Raises: CommandError if it must not run."""
+        planned, condition = (step, None) if isinstance(step, Plan) else (step.plan, step.condition)
+        fanout, settings = Fanout(self.session, planned, condition), self._gateway.settings
+        if settings.strict:
+            keys = {operation.key for operation in planned.operations}
+            if len(keys) > 1 and fanout.writes:
+                raise Refusal(NOT_ATOMIC)
+            if job.offset < self._skipped_until:
+                raise CommandError(SKIPPED)
+            if job is not self._jobs[0] and keys != {self._key}:
+                self._key = b""
+                if condition is not None or fanout.writes:
+                    return self._take(job, Barrier(lambda: step))
+                job.read, job.barrier = planned, Barrier(self._join_reads)
+                return
+            if len(keys) > 1:
+                fanout = Snapshot(self.session, planned, retry_ms=0 if job.joined else settings.timeout_ms)
+            self._key = keys.pop() if len(keys) == 1 and job is self._jobs[-1] else b""
+            if self._blocker is job:
+                self._blocker = None
+        job.fanout, self._sending = fanout, job
+        if condition is None and self._can_be_extra(planned):
+            self._count_extra(job, is_extra=True)
+
+    def _join_reads(self) -> Plan:
+        """Return the plan for the first job, which is a read, and for the reads that follow it."""
+        reads = takewhile(lambda job: job.read, self._jobs[: self._reads_max])
+        plans = [job.read for job in reads if job.read]
+        self._jobs[0].joined = len(plans) - 1
+        self._reads_max = min(2 * self._reads_max, WINDOW)
+        return join_plans(plans) if len(plans) > 1 else plans[0]
+
+    def _conclude(self, job: Job, reply: Reply) -> None:
+        """Answer a job whose fanout has ended. If joined reads fail where each alone might not, join fewer."""
+        is_outage = (
+            isinstance(reply, Error) and reply.text.startswith(b"TRYAGAIN") and reply not in (CHANGING, NO_MEMORY)
+        )
+        if not job.joined or is_outage:
+            self._finish(job, reply)
+        elif isinstance(reply, list):
+            for each, own in zip(self._jobs, reply, strict=False):
+                self._finish(each, own)
+        else:
+            job.barrier = Barrier(self._join_reads)
+            self._reads_max = (job.joined + 1) // 2
 
     def _can_be_extra(self, planned: Plan) -> bool:
         if len(planned.operations) != 1 or self._gateway.extra_jobs >= EXTRA_JOBS_MAX:
@@ -322,6 +373,8 @@ class Pipeline:
             if self._sending is not None:
                 self._send(self._sending)
             while jobs and (reply := jobs[0].reply) is not None:
+                if reply.startswith((b"-TRYAGAIN", b"-UNKNOWN")) and jobs[0].offset >= self._skipped_until:
+                    self._skipped_until = self.parser.received_bytes
                 self._jobs_bytes -= jobs.pop(0).size
                 self.output += reply
             if not jobs or jobs[0].barrier is None:
@@ -341,11 +394,11 @@ class Pipeline:
             if not fanout.unsent:
                 self._sending = None
                 if not fanout.running:
-                    self._finish(job, fanout.reply())
+                    self._conclude(job, fanout.reply())
         except Exception as error:
             self._on_exception(job, error)
 
-    def _on_result(self, job: Job, group: Group, future: "asyncio.Future[list[Reply] | None]") -> None:
+    def _on_result(self, job: Job, group: Group, future: Pending) -> None:
         self.caller.on_finished()
         fanout = job.fanout
         if fanout is None:  # The job was answered early.
@@ -355,8 +408,10 @@ class Pipeline:
                 counted = fanout.reply_bytes
                 fanout.on_result(group, future)
                 if not fanout.running and not fanout.unsent:
-                    self._finish(job, fanout.reply())
+                    self._conclude(job, fanout.reply())
                 else:
+                    if fanout.unsent:  # A snapshot sends several rounds.
+                        self._sending = job
                     self._resize(job, job.size + fanout.reply_bytes - counted)
                     is_large_read = fanout.reply_bytes > SMALL_BYTES_MAX and not fanout.may_have_written
                     if is_large_read and self._gateway.buffers.is_exhausted:
@@ -371,6 +426,8 @@ class Pipeline:
             self._finish(job, STALE)
             return
         try:
+            if barrier.writes and self._gateway.settings.strict and job.offset < self._skipped_until:
+                raise CommandError(SKIPPED)
             step = barrier.run()
             if isinstance(step, Coroutine):
                 job.task, job.writes = asyncio.create_task(step), barrier.writes
@@ -476,8 +533,6 @@ def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
 
 def _step_of(session: Session, row: Row, arguments: Arguments) -> Step:
     if row.kind is Kind.DATA:
-        if row.name == b"mset" and session.gateway.settings.strict and len(set(arguments[1:-1:2])) > 1:
-            raise Refusal(STRICT.format("MSET"))
         return plan(arguments)
     if row.kind is Kind.CONTROL:
         return CONTROLS[row.name](session, arguments)

@@ -1,5 +1,7 @@
 """RENAME and RENAMENX, as two atomic steps: take the source's value, and then store it in the target.
 
+They need `redis.strict = false`, because the steps are not atomic together.
+
 Taking first lets only one of several callers succeed, and never leaves the old name valid. Between the steps, neither
 key has the value, so a trial write first checks that the target's owners would store it.
 
@@ -14,7 +16,7 @@ from zdynamo.redis.commands.entry import decode_state
 from zdynamo.redis.commands.moves import CREATE, OVERWRITE, PEEK, TAKE
 from zdynamo.redis.commands.operations import EMPTY_KEY
 from zdynamo.redis.replies import OK, CommandError, Error, Refusal, Reply
-from zdynamo.redis.session.state import STRICT, Session
+from zdynamo.redis.session.state import NOT_ATOMIC, Session
 from zdynamo.system import monotonic
 
 RETRY_S = 0.05  # The pause before the second step is repeated.
@@ -28,7 +30,7 @@ async def rename(session: Session, arguments: Arguments) -> Reply:
     if not source or not target:
         raise Refusal(EMPTY_KEY)
     if source != target and session.gateway.settings.strict:
-        raise Refusal(STRICT.format(name.upper().decode()))
+        raise Refusal(NOT_ATOMIC)
     if source == target or (not may_overwrite and await _run(session, b"exists", target)):
         if not await _run(session, b"exists", source):
             raise CommandError(NO_SUCH_KEY)

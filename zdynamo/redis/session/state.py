@@ -27,7 +27,13 @@ from zdynamo.redis.sentinel.monitor import SentinelMonitor
 from zdynamo.redis.session.buffers import BufferBudget
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
-STRICT = "CROSSSLOT redis.strict forbids {} with several keys, which is not atomic: use one key at a time"
+# Nodes remember a deletion for a minute (`NodeLimits.receipt_ms`). For this long, an absent key that looks unchanged
+# cannot have been created and deleted.
+ABSENCE_MS = 50_000
+NOT_ATOMIC = (
+    "CROSSSLOT a write that involves several keys cannot be atomic: use one key at a time, "
+    "or set redis.strict = false to allow it without atomicity"
+)
 
 
 class Gateway:

@@ -1,6 +1,7 @@
 """The results of dispatching a request, which tell the pipeline how to obtain the reply."""
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
+from itertools import islice
 from typing import Any, TypeAlias, final
 
 from msgspec import Struct
@@ -34,3 +35,13 @@ class Hangup(Struct, frozen=True):
 
 
 Step: TypeAlias = "Reply | Plan | Conditional | Barrier | Hangup"
+
+
+def join_plans(plans: Sequence[Plan], on_replies: Callable[[list[Reply]], Reply] = list) -> Plan:
+    """Return one plan with the operations of all. Its reply is the result of `on_replies` for the plans' replies."""
+
+    def combine(replies: Sequence[Reply]) -> Reply:
+        remaining = iter(replies)
+        return on_replies([each.combine(list(islice(remaining, len(each.operations)))) for each in plans])
+
+    return Plan([operation for each in plans for operation in each.operations], combine)

@@ -20,7 +20,7 @@ Handler = Callable[[Session, Arguments], "Reply | Coroutine[Any, Any, Reply]"]
 
 
 class Kind(Enum):
-    DATA = auto()  # Runs concurrently with commands on other keys.
+    DATA = auto()  # Runs as a plan of operations on keys.
     SCRIPT = auto()  # The same, if the script is cached and has a key.
     KEYLESS = auto()  # A barrier.
     CONTROL = auto()  # Runs immediately, even in a block.

@@ -1,9 +1,8 @@
-"""MULTI blocks and WATCH. A block is atomic for each key, and can require that one key is unchanged."""
+"""MULTI blocks and WATCH. A block runs as one plan, and can require that one key is unchanged."""
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Coroutine
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from zdynamo.redis.commands import COMMANDS, Arguments, Plan, plan
@@ -12,14 +11,12 @@ from zdynamo.redis.database.requests import Condition
 from zdynamo.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Refusal, Reply
 from zdynamo.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.redis.scripting.scripts import ScriptOperation, time_plan
-from zdynamo.redis.session.state import STRICT, Block, Gateway, Session, Watch
-from zdynamo.redis.session.steps import Barrier, Conditional, Step
+from zdynamo.redis.session.state import ABSENCE_MS, Block, Gateway, Session, Watch
+from zdynamo.redis.session.steps import Barrier, Conditional, Step, join_plans
 from zdynamo.redis.session.table import Kind, Row, find_row
 from zdynamo.system import monotonic
 
-# Nodes remember a deletion for a minute (`NodeLimits.receipt_ms`), so the watch of an absent key needs renewals.
-ABSENT_WATCH_MS = 50_000
-RENEW_AFTER_MS = 25_000
+RENEW_AFTER_MS = 25_000  # The watch of an absent key would otherwise lapse after `ABSENCE_MS`.
 UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
 OTHER_KEY = "CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash"
 
@@ -81,7 +78,7 @@ def renew_watch(session: Session) -> None:
 
 def _has_lapsed(watched: Watch) -> bool:
     """Return True if the key may have been created, deleted and reaped since it was read."""
-    return not watched.condition.version and monotonic.now_ms() - watched.read_at_ms > ABSENT_WATCH_MS
+    return not watched.condition.version and monotonic.now_ms() - watched.read_at_ms > ABSENCE_MS
 
 
 def enqueue(block: Block, row: Row, arguments: Arguments) -> Reply:
@@ -179,28 +176,24 @@ async def _plan_slowly(session: Session, arguments: Arguments, script_key: bytes
 
 def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
     """Return one plan whose reply is the list of the plans' replies, or an error if the keys are not allowed."""
-    operations = [operation for each in plans for operation in each.operations]
-    keys = {operation.key for operation in operations}
+    keys = {operation.key for each in plans for operation in each.operations}
     if watched and keys and (keys != {watched.key} or session.number != watched.number):
         return Refusal(OTHER_KEY).reply
-    if len(keys) > 1:
+    if len(keys) > 1 and not session.gateway.settings.strict:
         _count_multi_key_block(session.gateway, len(keys))
-        if session.gateway.settings.strict:
-            return Refusal(STRICT.format("a MULTI block")).reply
+    joined = join_plans(plans, partial(_report_refusals, session.gateway))
+    return Conditional(joined, watched.condition) if watched else joined
 
-    def combine(replies: Sequence[Reply]) -> Reply:
-        remaining = iter(replies)
-        results = [each.combine(list(islice(remaining, len(each.operations)))) for each in plans]
-        for result in results:
-            if isinstance(result, Error) and result.is_refusal:
-                session.gateway.refusals.report(b"exec", result.text)
-        return results
 
-    return Conditional(Plan(operations, combine), watched.condition) if watched else Plan(operations, combine)
+def _report_refusals(gateway: Gateway, replies: list[Reply]) -> Reply:
+    for reply in replies:
+        if isinstance(reply, Error) and reply.is_refusal:
+            gateway.refusals.report(b"exec", reply.text)
+    return replies
 
 
 def _count_multi_key_block(gateway: Gateway, key_count: int) -> None:
     gateway.metrics.multi_key_blocks += 1
     if not gateway.has_logged_multi_key_block:
         gateway.has_logged_multi_key_block = True
-        gateway.log.note("warning", "redis.multi_key_block", {"keys": key_count, "refused": gateway.settings.strict})
+        gateway.log.note("warning", "redis.multi_key_block", {"keys": key_count})
