@@ -193,6 +193,20 @@ def test_workers_of_two_releases_share_sessions(framework, cluster, old_worker):
         assert new.read(cookie) == old("read", cookie) == {}
 
 
+@pytest.mark.parametrize("framework", SESSIONS)
+def test_a_save_keeps_the_concurrent_change_of_an_earlier_release(framework, cluster, old_worker):
+    def view(session):
+        session["theme"] = "dark"
+        old("write", cookie, user=None)
+
+    old = partial(old_worker, framework.__name__)
+    _, cookie, _ = old("write", user="eve")
+
+    framework(cluster).page(cookie, view)
+
+    assert old("read", cookie) == {"user": None, "theme": "dark"}
+
+
 def test_workers_of_two_releases_share_the_cache(cache, old_worker):
     old_worker("cache", "set_many", {"visits": 1, "old": ["tea"]})
     cache.set("new", ["milk"])

@@ -65,7 +65,8 @@ class Site:
 
     def __init__(self, cluster, *, lifetime_s=LIFETIME_S, **options):
         client = cluster.async_client() if isinstance(self, StarletteSite) else cluster.client()
-        self.options = {"client": client} | options
+        bucket = {} if isinstance(self, DjangoSite) else {"bucket": "web-sessions"}  # Only Django has a default.
+        self.options = {"client": client} | bucket | options
         self.lifetime_s = lifetime_s
 
     def write(self, cookie=None, **data):

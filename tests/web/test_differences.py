@@ -41,7 +41,8 @@ LONG_IDLE_TIMEOUT = [Setting("rolling", True), Setting("lifetime", 90)]
 # Each deliberate difference, with the references that differ and the steps that show it.
 RULES = {
     "early-expiry": (SESSIONS, [*LONG_IDLE_TIMEOUT, LOGIN, Wait(0.5), READ, Wait(89.5), READ]),
-    "unchanged-save": (SESSIONS, [LOGIN, Wait(0.5), Page("read", Page("add item")), READ]),
+    "concurrent-save": (SESSIONS, [LOGIN, Page("flash", Page("add item")), READ]),
+    "concurrent-new-id": (SESSIONS, [LOGIN, Page("flash", Page("log out"), "new ID"), READ]),
     "deleted-session": ([FlaskSite, StarletteSite], [LOGIN, Page("add item", Page("log out")), READ]),
     "serializer": ([DjangoCacheSite], [Page("use integer key"), READ]),
     "secret-key": ([DjangoDatabaseSite], [LOGIN, Setting("secret key", "second"), READ]),
@@ -50,6 +51,7 @@ RULES = {
     "save-before-load": (DJANGO, [Cookie("unknown"), Page("save")]),
     "data-after-clear": ([FlaskSite], [LOGIN, Page("clear", "flash")]),
     "regenerate-empty": ([FlaskSite], [LOGIN, Page("remove user", "new ID", "log in")]),
+    "last-field": ([FlaskSite], [Page("flash"), Page("remove flash", Page("add item")), READ]),
     "stored-format": ([FlaskSite], [Page("use integer key"), Setting("format", "json"), Wait(1), READ, READ]),
     "unknown-id": ([StarletteSite], [Cookie("unknown"), LOGIN]),
     "replaced-id": ([StarletteSite], [LOGIN, Page("new ID"), Cookie("previous"), READ]),
@@ -68,6 +70,7 @@ RARE_SEQUENCES = {
     "data after an empty save": [LOGIN, Page("remove user", "save", "flash"), READ],
     "unchanged after a save": [Page("log in", "save", "flash"), Wait(0.5), Page("read", Page("add item")), READ],
     "logout between two saves": [LOGIN, Page("flash", "save", Page("log out"), "add item"), READ],
+    "unchanged during a change": [LOGIN, Wait(0.5), Page("read", Page("add item")), READ],
     "new ID beside a login": [Page("read", LOGIN, "new ID"), READ],
 }
 

@@ -89,9 +89,13 @@ def test_the_command_ends_sessions_that_are_saved_during_and_after_it(site, clus
 
 
 @in_each_framework
-def test_the_verification_finds_the_new_ids_of_a_worker_that_stopped_late(site, cluster):
+def test_the_verification_finds_the_logins_of_a_worker_that_stopped_late(site, cluster):
+    def log_in(session):
+        site.regenerate_id(session)
+        session["user"] = "late"
+
     cookies = log_in_users(site)
-    cookies += run_during_pages(site, cookies, partial(run_pipeline, cluster, DELETE), then=site.regenerate_id)
+    cookies += run_during_pages(site, cookies, partial(run_pipeline, cluster, DELETE), then=log_in)
     assert len(run_pipeline(cluster, VERIFY).splitlines()) == ACTIVE_USERS
 
     run_pipeline(cluster, DELETE)

@@ -7,6 +7,7 @@ import time
 from datetime import timedelta
 from decimal import Decimal
 
+import flask
 import msgspec
 import pytest
 import starsessions
@@ -16,6 +17,7 @@ from support.websites import BUCKETS, LIFETIME_S, DjangoSite, FlaskSite, Starlet
 from zdynamo.errors import ConfigError, RequestError
 from zdynamo.web import starlette
 from zdynamo.web.django import Cache, SessionStore
+from zdynamo.web.flask import SessionInterface
 
 pytestmark = pytest.mark.slow
 
@@ -193,6 +195,14 @@ def test_a_missing_bucket_is_reported_and_works_once_it_is_created(framework, cl
     assert site.read(site.write(user=7).cookie) == {"user": 7}
 
 
+@pytest.mark.parametrize("options", [{}, {"bucket": None}])
+def test_flask_and_starlette_require_a_bucket(options):
+    with pytest.raises(ConfigError, match=r"'bucket' is missing: .* bucket='web-sessions' keeps"):
+        SessionInterface(flask.Flask(__name__), **options)
+    with pytest.raises(ConfigError, match="'bucket' is missing"):
+        starlette.SessionStore(**options)
+
+
 @pytest.mark.parametrize("cookie", [None, "x" * 32])
 def test_flask_logs_one_error_for_a_failed_load_or_save(cluster, caplog, cookie):
     FlaskSite(cluster, bucket="new").write(cookie, user=7)
@@ -299,8 +309,8 @@ def test_starlette_keeps_the_last_of_several_writes_even_if_its_table_of_baselin
     def write(session):
         asyncio.run(store.write("id", json.dumps(session).encode(), LIFETIME_S, ttl=LIFETIME_S))
 
-    monkeypatch.setattr(starlette, "BASELINES_MAX", 2)
-    store = starlette.SessionStore(client=cluster.async_client())
+    monkeypatch.setattr(starlette, "DIRECT_PAGES_MAX", 2)
+    store = starlette.SessionStore(client=cluster.async_client(), bucket="web-sessions")
     write({"state": "new"})
     write({"state": "idle"})
 
@@ -309,7 +319,7 @@ def test_starlette_keeps_the_last_of_several_writes_even_if_its_table_of_baselin
         write(loaded | {"state": "busy"})
         write(loaded)
         assert read()["state"] == "idle"
-    assert len(store._baselines) == 2
+    assert len(store._pages) == 2
 
 
 def test_django_ends_a_session_whose_expiry_has_passed(cluster):

@@ -7,39 +7,40 @@ import msgspec
 from flask import Flask, Response
 from flask_session.base import MsgSpecSerializer, ServerSideSession, ServerSideSessionInterface
 from flask_session.defaults import Defaults
+from werkzeug.local import LocalProxy
 
 from zdynamo.client.blocking import Client
 from zdynamo.errors import ZdynamoError
-from zdynamo.web.sessions import Baseline, Data, Sessions
+from zdynamo.web.fields import CLEARED, Data, Fields
+from zdynamo.web.sessions import Baseline, Sessions, hash_id
 
 __all__ = ["SessionInterface"]
 
+PERMANENT = "_permanent"  # The field of `session.permanent`.
 
-class Session(ServerSideSession):
+
+class Session(ServerSideSession, Fields):
     """A session with its baseline. Flask-Session passes it the result of `_retrieve_session_data` as `loaded`."""
 
     def __init__(self, loaded: tuple[Data, Baseline] | None = None, **arguments: Any) -> None:
-        data, self.baseline = loaded or ({}, Baseline(session_id=""))
+        data, self.baseline = loaded or ({}, Baseline(id_hash=""))
         super().__init__(data, **arguments)
         self.is_deleted = False  # A save has found that another page deleted the session.
         self.has_failed = False  # A save has raised an error.
-        self.cleared_sid: str | None = None  # The ID of the stored session, if this page has cleared it.
 
     def baseline_for(self, store_id: str) -> Baseline:
         """Return the baseline, or that of a new session if the page has changed the ID."""
-        return self.baseline if self.baseline.session_id == store_id else Baseline(store_id)
-
-    def clear(self) -> None:
-        super().clear()
-        if self.baseline.version:
-            self.cleared_sid = self.sid
+        id_hash = hash_id(store_id)
+        return self.baseline if self.baseline.id_hash == id_hash else Baseline(id_hash)
 
 
 class SessionInterface(ServerSideSessionInterface):
     """Stores sessions in a linearizable bucket, and follows the Flask-Session settings in `app.config`.
 
+    The option `bucket` is required, because sites that share a bucket share their logins.
+
     Example:
-        app.session_interface = SessionInterface(app)
+        app.session_interface = SessionInterface(app, bucket="shop-sessions")
     """
 
     session_class = Session
@@ -54,11 +55,16 @@ class SessionInterface(ServerSideSessionInterface):
             sid_length=config["SESSION_ID_LENGTH"],
             serialization_format=config["SESSION_SERIALIZATION_FORMAT"],
         )
-        self._sessions = Sessions(Client, options, framework="flask", encode=self._encode, decode=self._decode)
+        self._sessions = Sessions(
+            Client, options, framework="flask", encode=self._encode, decode=self._decode, expiry_field=PERMANENT
+        )
 
     def regenerate(self, session: Session) -> None:
         """Replace the ID. Flask-Session skips an empty session, so a login after `clear` would keep its ID."""
-        self._delete_session(self._get_store_id(session.sid))
+        if isinstance(session, LocalProxy):  # `flask.session`
+            session = session._get_current_object()
+        baseline = session.baseline_for(self._get_store_id(session.sid))
+        self._sessions.client._run(self._sessions.take(baseline, session, session.assigned))
         session.sid = self._generate_sid(self.sid_length)
         session.modified |= bool(session)  # An empty, modified session would delete the cookie of another tab.
 
@@ -67,11 +73,17 @@ class SessionInterface(ServerSideSessionInterface):
         if session is None or session.has_failed:
             return
         try:
-            if session and session.sid == session.cleared_sid:  # A logout with a flashed message must still delete.
+            # Data that follows a logout gets a new ID. So do the fields of other pages, if this one removed its last.
+            is_ending = CLEARED in session.assigned or (session.modified and not session)
+            if is_ending and session.baseline_for(self._get_store_id(session.sid)).version:
                 self.regenerate(session)
-            elif not session and session.baseline.version:  # This save deletes it, but the page can save again.
-                session.cleared_sid = session.sid
+                if not session:  # Flask-Session would send another request, for an ID that was never stored.
+                    domain = self.get_cookie_domain(app)
+                    response.delete_cookie(self.get_cookie_name(app), domain=domain, path=self.get_cookie_path(app))
+                    response.vary.add("Cookie")
+                    return
             super().save_session(app, session, response)
+            session.assigned.clear()
         except ZdynamoError:
             session.has_failed = True
             raise
@@ -80,23 +92,28 @@ class SessionInterface(ServerSideSessionInterface):
         """Exclude a save that can be skipped. Flask-Session then sets no cookie either."""
         ttl_s = app.permanent_session_lifetime.total_seconds()
         baseline = session.baseline_for(self._get_store_id(session.sid))
-        return super().should_set_storage(app, session) and not self._sessions.can_skip_save(baseline, session, ttl_s)
+        is_due: bool = super().should_set_storage(app, session)
+        if not (is_due and self._sessions.can_skip_save(baseline, session, ttl_s)):
+            return is_due
+        has_assigned = bool(session.assigned - {PERMANENT})  # Many sites assign that field on every page.
+        return has_assigned and not self._sessions.client._run(self._sessions.is_current(baseline))
 
     def should_set_cookie(self, app: Flask, session: Session) -> bool:
         """Exclude a deleted session, whose ID would replace the one from a concurrent login."""
         return not session.is_deleted and super().should_set_cookie(app, session)
 
     def _retrieve_session_data(self, store_id: str) -> tuple[Data, Baseline] | None:
-        return self._sessions.client._run(self._sessions.load(store_id))
+        return self._sessions.client._run(self._sessions.load(hash_id(store_id)))
 
     def _upsert_session(self, session_lifetime: timedelta, session: Session, store_id: str) -> None:
         baseline = session.baseline_for(store_id)
-        saved = self._sessions.client._run(self._sessions.save(baseline, session, session_lifetime.total_seconds()))
+        ttl_s = session_lifetime.total_seconds()
+        saved = self._sessions.client._run(self._sessions.save(baseline, session, ttl_s, session.assigned))
         session.baseline = saved or baseline
         session.is_deleted = saved is None
 
     def _delete_session(self, store_id: str) -> None:
-        self._sessions.client._run(self._sessions.delete(store_id))
+        self._sessions.client._run(self._sessions.delete(hash_id(store_id)))
 
     def _encode(self, data: Data) -> Any:
         return self.serializer.encode(data)  # An application can replace the serializer later.

@@ -1,15 +1,15 @@
 """The starsessions store for FastAPI and Starlette. See docs/guide/applications.md.
 
-starsessions writes the session after every page, and tells a store neither whether it is new nor whether it changed.
-`read` therefore adds the baseline to the session's metadata, which the page passes on to `write`. It is never stored.
-`write` cannot update that metadata, so the store remembers the new baseline in case the same page saves again.
-The metadata also identifies the session that a page has loaded, which is deleted if the page regenerates its ID.
+starsessions writes the session after every page, and tells a store neither whether it is new nor what has changed.
+`read` therefore adds the ID of a `Page` to the session's metadata, which the page passes on to `write`. It is never
+stored. The page's session handler keeps the `Page` alive. Any other caller gets the baseline in the metadata instead.
 """
 
 import inspect
 import traceback
-from collections import OrderedDict
+from collections import deque
 from typing import Any
+from weakref import WeakValueDictionary
 
 import starsessions
 from starsessions.session import SessionHandler
@@ -18,22 +18,46 @@ from zdynamo.client.aio import AsyncClient
 from zdynamo.parsing.values import parse_integer
 from zdynamo.protocol.client import ANY_VERSION
 from zdynamo.web.bucket import parse_setting
-from zdynamo.web.sessions import Baseline, Sessions, hash_id
+from zdynamo.web.fields import CLEARED, Data, Fields
+from zdynamo.web.sessions import UNKNOWN_VERSION, Baseline, Sessions, hash_id
 
 __all__ = ["SessionStore"]
 
-BASELINES_MAX = 10_000  # Beyond this, the page with the oldest change falls back to the baseline of its load.
+METADATA = "__metadata__"
+DIRECT_PAGES_MAX = 10_000  # Beyond this, the oldest caller without a handler falls back to the baseline of its `read`.
+
+
+class Page(Fields):
+    """The session of one page, and the baseline for its next save."""
+
+    def __init__(self, baseline: Baseline) -> None:
+        super().__init__()
+        self.baseline = baseline
+
+
+class PageHandler(SessionHandler):
+    """A handler whose `request.session` is a `Page`. starsessions has no setting for the class of either."""
+
+    page: Page
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        super().__setattr__(name, value)
+        if name == "initially_empty":  # The last step of `load`, which has filled a plain dict.
+            dict.update(self.page, self.connection.session)
+            self.connection.scope["session"] = self.page
 
 
 class SessionStore(starsessions.SessionStore):
     """Stores sessions in a linearizable bucket.
+
+    The option `bucket` is required, because sites that share a bucket share their logins.
 
     Args:
         serializer: The middleware's serializer, if it is not the default.
         gc_ttl: The number of seconds after which an unused session expires, if the middleware has no `lifetime`.
 
     Example:
-        app.add_middleware(SessionMiddleware, store=SessionStore(), lifetime=86_400)
+        app.add_middleware(SessionMiddleware, store=SessionStore(bucket="shop-sessions"), lifetime=86_400)
     """
 
     def __init__(
@@ -41,64 +65,84 @@ class SessionStore(starsessions.SessionStore):
     ) -> None:
         self._serializer = serializer or starsessions.JsonSerializer()
         self._gc_ttl = parse_setting("the option 'gc_ttl'", gc_ttl, parse_integer)
-        self._baselines: OrderedDict[tuple[str, str], Baseline] = OrderedDict()  # By page ID and session ID.
+        self._pages: WeakValueDictionary[str, Page] = WeakValueDictionary()
+        self._direct_pages: deque[Page] = deque(maxlen=DIRECT_PAGES_MAX)
         self._sessions = Sessions(
             AsyncClient,
             options,
             framework="starlette",
             encode=self._serializer.serialize,
             decode=self._serializer.deserialize,
+            expiry_field=METADATA,
         )
 
     async def read(self, session_id: str, lifetime: int) -> bytes:
-        loaded = await self._sessions.client._run(self._sessions.load(session_id))
-        data, baseline = loaded or ({}, Baseline(session_id))
-        data.setdefault("__metadata__", {})["zdynamo"] = {
-            "page": starsessions.generate_session_id(),
-            hash_id(session_id): [baseline.version, baseline.digest, baseline.expires_ms],
-        }
+        id_hash = hash_id(session_id)
+        loaded = await self._sessions.client._run(self._sessions.load(id_hash))
+        data, baseline = loaded or ({}, Baseline(id_hash))
+        page_id = starsessions.generate_session_id()
+        handler = _calling_handler()
+        if handler and handler.metadata is None:  # The handler is loading.
+            handler.__class__ = PageHandler
+            handler.page = self._pages[page_id] = Page(baseline)
+            baseline = baseline._replace(value=b"")  # Serializing it with the session would slow down every page.
+        data.setdefault(METADATA, {})["zdynamo"] = baseline._asdict() | {"value": baseline.value.hex(), "page": page_id}
         return self._serializer.serialize(data)
 
     async def write(self, session_id: str, data: bytes, lifetime: int, ttl: int) -> str:
         session = self._serializer.deserialize(data)
-        metadata = session["__metadata__"] = session.pop("__metadata__", {})  # Last, as an unchanged page passes it.
+        metadata = session[METADATA] = session.pop(METADATA, {})  # Last, as an unchanged page passes it.
         metadata.pop("last_access", None)  # Every load replaces it, so it would only make every page a change.
-        loaded = metadata.pop("zdynamo", {})
-        state = loaded.get(hash_id(session_id), [ANY_VERSION])  # The default applies if this ID was not read.
-        baseline = self._baselines.get((loaded.get("page"), session_id), Baseline(session_id, *state))
-        if not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
-            baseline = Baseline(starsessions.generate_session_id())
+        page = self._page_for(metadata.pop("zdynamo", None), session_id)
+        page.assigned.discard(METADATA)  # The handler assigns it for every save.
+        baseline = page.baseline
+        is_merged = False
+        unmerged = dict(session)
+        if baseline.id_hash != hash_id(session_id):  # The page has regenerated its ID.
+            is_merged = await self._sessions.client._run(self._sessions.take(baseline, session, page.assigned))
+            baseline = Baseline(hash_id(session_id), ANY_VERSION)
+        elif not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
+            session_id = starsessions.generate_session_id()
+            baseline = Baseline(hash_id(session_id))
         ttl_s = ttl if lifetime else self._gc_ttl
-        if self._sessions.can_skip_save(baseline, session, ttl_s):
+        if self._sessions.can_skip_save(baseline, session, ttl_s) and (
+            not page.assigned or await self._sessions.client._run(self._sessions.is_current(baseline))
+        ):
+            page.assigned.clear()
             return session_id  # starsessions sets the cookie after any save.
-        saved = await self._sessions.client._run(self._sessions.save(baseline, session, ttl_s))
-        if "page" in loaded and saved and saved != baseline:
-            self._remember(loaded["page"], saved)
-        await self._delete_replaced(loaded, session_id)
-        return baseline.session_id
+        saved = await self._sessions.client._run(self._sessions.save(baseline, session, ttl_s, page.assigned))
+        page.baseline = saved or baseline
+        if is_merged:  # The page itself lacks the changes of other pages, so its next save must merge too.
+            page.baseline = Baseline(baseline.id_hash, UNKNOWN_VERSION, self._serializer.serialize(unmerged))
+        return session_id
 
     async def remove(self, session_id: str) -> None:
-        await self._sessions.client._run(self._sessions.delete(session_id))
-        await self._delete_replaced(_metadata_of_caller().get("zdynamo", {}), session_id)
+        handler = _calling_handler()
+        if isinstance(handler, PageHandler):  # Its ID may already be a new one, or the page may regenerate it next.
+            page = handler.page
+            await self._sessions.client._run(self._sessions.take(page.baseline, page, page.assigned))
+            page.assigned.add(CLEARED)
+            if page.baseline.id_hash == hash_id(session_id):
+                return
+        await self._sessions.client._run(self._sessions.delete(hash_id(session_id)))
 
-    async def _delete_replaced(self, loaded: dict[str, Any], session_id: str) -> None:
-        """Delete the session that a page has loaded, if it existed and the page's ID has changed since."""
-        for id_hash in loaded.keys() - {"page", hash_id(session_id)}:
-            if loaded[id_hash][0]:
-                await self._sessions.client._run(self._sessions.delete_hashed(id_hash))
+    def _page_for(self, loaded: Data | None, session_id: str) -> Page:
+        """Return the page that `read` has named in the metadata. Without a `read`, the write is unconditional."""
+        if loaded is None:
+            return Page(Baseline(hash_id(session_id), ANY_VERSION))
+        page_id = loaded.pop("page")
+        page = self._pages.get(page_id)
+        if page is None or page.baseline.id_hash != hash_id(session_id) == loaded["id_hash"]:  # An ID never returns.
+            page = self._pages[page_id] = Page(Baseline(**loaded | {"value": bytes.fromhex(loaded["value"])}))
+            self._direct_pages.append(page)
+        return page
 
-    def _remember(self, page_id: str, baseline: Baseline) -> None:
-        self._baselines[page_id, baseline.session_id] = baseline
-        self._baselines.move_to_end((page_id, baseline.session_id))
-        if len(self._baselines) > BASELINES_MAX:
-            self._baselines.popitem(last=False)
 
+def _calling_handler() -> Any:
+    """Return the session handler that has called the store, or None for any other caller.
 
-def _metadata_of_caller() -> dict[str, Any]:
-    """Return the metadata of the page whose session handler has called the store. It is empty for any other caller.
-
-    starsessions passes `remove` only the page's current ID. A context variable could not carry the loaded one, because
+    starsessions passes a store nothing that identifies the page. A context variable could not do so, because
     middleware such as `BaseHTTPMiddleware` lets the endpoint load its session in another task.
     """
-    callers = (frame.f_locals.get("self") for frame, _ in traceback.walk_stack(inspect.currentframe()))
-    return next((dict(each.metadata or {}) for each in callers if isinstance(each, SessionHandler)), {})
+    callers = (frame.f_locals.get("self") for frame, _ in traceback.walk_stack(inspect.currentframe().f_back))  # type: ignore[union-attr]
+    return next((each for each in callers if isinstance(each, SessionHandler)), None)

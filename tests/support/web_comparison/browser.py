@@ -3,7 +3,7 @@
 import json
 import secrets
 from collections import Counter
-from contextvars import Context
+from contextvars import Context, ContextVar
 from dataclasses import dataclass
 from http.cookies import SimpleCookie
 
@@ -20,6 +20,18 @@ ACTIONS = {
     "remove flash": lambda session: session.pop("message", None),
     "clear": lambda session: session.clear(),
 }
+EVERY_FIELD = "*"
+# The field that an action assigns, even if it already has that value.
+ASSIGNED_BY = {
+    "log in": "user",
+    "add item": "cart",
+    "use integer key": "quantities",
+    "flash": "message",
+    "toggle permanent": "_permanent",
+    **dict.fromkeys(["clear", "log out", "log out asynchronously"], EVERY_FIELD),
+    **{f"expire {when}": "_session_expiry" for when in ("when idle", "at a date", "in the past", "with the browser")},
+}
+assigned = ContextVar("the fields that the current page has assigned since its last save")
 COMMON_VIEWS = [
     ["log in", "new ID"],
     ["clear", "new ID", "log in"],
@@ -127,8 +139,10 @@ class Browser:
                     self.seen.append(repr({key: session[key] for key in sorted(session.keys())}))
                 case _:
                     self._site.actions[step](session)
+                    assigned.get().update({ASSIGNED_BY.get(step)} - {None})
 
     def _load(self, page):
+        assigned.set(set())
         status, header = self._site.page(self._cookie, lambda session: self.take(page.steps, session))
         self.seen.append(f"status {status}")
         for cookie in SimpleCookie(header).values():
@@ -149,8 +163,10 @@ class Browser:
 class PageHistory:
     """What one page has loaded from a reference or saved in it. It implements the rules that frameworks share."""
 
-    def __init__(self, site, encode=json.dumps):
+    def __init__(self, site, expiry_field, encode=json.dumps, decode=json.loads):
+        self._expiry_field = expiry_field
         self._encode = encode
+        self._decode = decode
         self._rules = site.rules
         self._changes = site.changes  # The number of saves that have changed each session, by any page.
         self._clock = site.clock
@@ -165,8 +181,9 @@ class PageHistory:
         self._loaded_expiries_s[session_id] = self._expiries_s.get(session_id, 0)
 
     def skips_save(self, session_id, data, ttl_s):
+        has_assigned = assigned.get() - {"_permanent"}
         extension_s = self._clock.now_s + ttl_s - self._loaded_expiries_s.get(session_id, 0)
-        is_unchanged = not self.is_changed(session_id, data)
+        is_unchanged = not self.is_changed(session_id, data) and not (self._is_outdated(session_id) and has_assigned)
         return is_unchanged and abs(extension_s) < ttl_s / 100 and "early-expiry" in self._rules
 
     def is_changed(self, session_id, data):
@@ -175,17 +192,56 @@ class PageHistory:
     def would_recreate(self, session_id, *, is_stored):
         return session_id in self._data and not is_stored and "deleted-session" in self._rules
 
-    def admit_save(self, session_id, data, ttl_s):
-        """Record a save. Return False if it changes nothing, and another page has changed the session meanwhile."""
-        if self.is_changed(session_id, data):
-            self._changes[session_id] += 1
-            self.record(session_id, data)
-        is_outdated = self._changes_seen[session_id] != self._changes[session_id]
+    def plan_save(self, session_id, data, ttl_s, stored):
+        """Record a save. Return the data and TTL to store, or None if the stored session stays as it is."""
+        is_changed = self.is_changed(session_id, data)
+        merged = data
         self._loaded_expiries_s[session_id] = 0
-        if is_outdated and "unchanged-save" in self._rules:
-            return False
+        if stored is not None and self._is_outdated(session_id) and "concurrent-save" in self._rules:
+            if not (is_changed or assigned.get()):
+                return None
+            merged = self._merge(session_id, data, stored, assigned.get() & {*stored, EVERY_FIELD})
+            if merged.get(self._expiry_field) != data.get(self._expiry_field):
+                ttl_s = self._expiries_s[session_id] - self._clock.now_s
+            is_changed = True
+        self._changes[session_id] += is_changed
+        self._data[session_id] = self._encode(data)
+        if merged is data:
+            self._changes_seen[session_id] = self._changes[session_id]
         self._expiries_s[session_id] = self._clock.now_s + ttl_s
-        return True
+        return merged, ttl_s
+
+    def plan_move(self, session_id, data, stored):
+        """Return the data for a new ID. It is `data` itself unless another page has intervened."""
+        is_undisturbed = stored is not None and not self._is_outdated(session_id)
+        if session_id not in self._data or is_undisturbed or "concurrent-new-id" not in self._rules:
+            return data
+        if stored is None:
+            return self._merge(session_id, data, {}, assigned.get() | {self._expiry_field})
+        return self._merge(session_id, data, stored, assigned.get() & {*stored, EVERY_FIELD})
+
+    def forget(self, session_id):
+        self._data.pop(session_id, None)
+
+    def record_outdated(self, session_id, data):
+        self.record(session_id, data)
+        self._changes[session_id] += 1
+        self._loaded_expiries_s[session_id] = 0
+
+    def _is_outdated(self, session_id):
+        return session_id in self._data and self._changes_seen[session_id] != self._changes[session_id]
+
+    def _merge(self, session_id, data, stored, names):
+        if EVERY_FIELD in names:
+            return data
+        loaded = self._decode(self._data[session_id])
+        own = self._decode(self._encode(data))
+        merged = dict(stored)
+        for name in loaded | own | dict.fromkeys(names):
+            if name in names or own.get(name) != loaded.get(name):
+                merged.pop(name, None)
+                merged |= {name: data[name]} if name in data else {}
+        return merged
 
 
 class VirtualRedis:

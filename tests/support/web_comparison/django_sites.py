@@ -16,7 +16,7 @@ from django.http import HttpRequest, HttpResponse
 from django.test import override_settings
 from django.utils import timezone
 
-from support.web_comparison.browser import ACTIONS, PageHistory, SessionSite
+from support.web_comparison.browser import ACTIONS, PageHistory, SessionSite, assigned
 from zdynamo.errors import RequestError
 
 SECRET_KEYS = ["first", "second"]
@@ -27,12 +27,15 @@ class Reference:
 
     def __init__(self, site, session_key):
         super().__init__(session_key)
+        self.site = site
         self.rules = site.rules
-        self.history = PageHistory(site)
+        self.history = PageHistory(site, "_session_expiry")
+        self.kept_ttl_s = None
 
     def load(self):
         data = super().load()
-        self.history.record(self.session_key, data)
+        if self.session_key:
+            self.history.record(self.session_key, data)
         return data
 
     def save(self, must_create=False):
@@ -40,8 +43,43 @@ class Reference:
             self.keys()  # Loading discards the key of an absent session.
         data = getattr(self, "_session_cache", {})
         save = self.session_key, data, self.get_expiry_age(expiry=data.get("_session_expiry"))
-        if (not self.history.skips_save(*save) and self.history.admit_save(*save)) or not self.exists(self.session_key):
+        stored = self.stored()
+        if stored is None or not self.history.skips_save(*save):
+            planned = self.history.plan_save(*save, stored)
+            if planned:
+                self.store(*planned, must_create)
+        if not must_create:
+            assigned.get().clear()
+
+    def store(self, merged, ttl_s, must_create):
+        data = getattr(self, "_session_cache", None)
+        if data is None or merged is data:
             super().save(must_create)
+            return
+        self._session_cache, self.kept_ttl_s = merged, ttl_s
+        super().save(must_create)
+        self._session_cache, self.kept_ttl_s = data, None
+
+    def get_expiry_age(self, **arguments):
+        return self.kept_ttl_s or super().get_expiry_age(**arguments)
+
+    def stored(self):
+        other = type(self)(self.site, self.session_key)
+        data = dict(other.items())
+        return data if other.session_key else None
+
+    def delete(self, session_key=None):
+        self.history.forget(session_key or self.session_key)
+        super().delete(session_key)
+
+    def cycle_key(self):
+        data = self._session
+        merged = self.history.plan_move(self.session_key, data, self.stored())
+        super().cycle_key()
+        assigned.get().clear()
+        if merged is not data:
+            self._session_cache = merged
+            self.save()
 
 
 class DatabaseReference(Reference, db.SessionStore):
@@ -57,7 +95,7 @@ class DatabaseReference(Reference, db.SessionStore):
         super().save(must_create)
 
     def get_expiry_date(self):
-        if "expiry-date" in self.rules:
+        if self.kept_ttl_s or "expiry-date" in self.rules:
             return timezone.now() + timedelta(seconds=self.get_expiry_age())
         return super().get_expiry_date()
 

@@ -5,7 +5,7 @@ from flask_session.base import ServerSideSessionInterface
 from flask_session.redis import RedisSession, RedisSessionInterface
 from werkzeug.test import create_environ, run_wsgi_app
 
-from support.web_comparison.browser import ACTIONS, PageHistory, SessionSite, VirtualRedis
+from support.web_comparison.browser import ACTIONS, PageHistory, SessionSite, VirtualRedis, assigned
 from zdynamo.web.flask import SessionInterface
 
 ENVIRON = create_environ()
@@ -28,7 +28,7 @@ class Reference(RedisSessionInterface):
         ServerSideSessionInterface.__init__(self, site.app, **options)  # The direct parent would connect to a server.
         self.client = site.redis
         self.rules = site.rules
-        self.history = PageHistory(site, encode=self.serializer.encode)
+        self.history = PageHistory(site, "_permanent", self.serializer.encode, self.serializer.decode)
 
     def open_session(self, app, request):
         session = super().open_session(app, request)
@@ -37,30 +37,42 @@ class Reference(RedisSessionInterface):
             self.history.record(session.sid, session)
         return session
 
+    def stored(self, session):
+        return self._retrieve_session_data(self._get_store_id(session.sid))
+
     def regenerate(self, session):
+        merged = dict(self.history.plan_move(session.sid, session, self.stored(session)))
+        dict.clear(session)
+        dict.update(session, merged)
         if not session and "regenerate-empty" in self.rules:
             self._delete_session(self._get_store_id(session.sid))
             session.sid = self._generate_sid(self.sid_length)
         super().regenerate(session)
 
     def save_session(self, app, session, response):
+        is_emptied = session.modified and not session and session.sid == session.stored_sid
+        if is_emptied and "last-field" in self.rules:
+            self.regenerate(session)
         if not session:
             session.cleared_sid = session.stored_sid
         elif session.sid == session.cleared_sid and "data-after-clear" in self.rules:
             self.regenerate(session)
         super().save_session(app, session, response)
+        assigned.get().clear()
 
     def _upsert_session(self, session_lifetime, session, store_id):
         session.stored_sid = session.sid
         stored = self.client.get(store_id)
         is_changed = self.history.is_changed(session.sid, session)
         session.is_discarded = self.history.would_recreate(session.sid, is_stored=bool(stored))
-        if session.is_discarded or not self.history.admit_save(session.sid, session, session_lifetime.total_seconds()):
+        ttl_s = session_lifetime.total_seconds()
+        planned = not session.is_discarded and self.history.plan_save(session.sid, session, ttl_s, self.stored(session))
+        if not planned:
             return
-        if not is_changed and self._has_other_format(stored) and "stored-format" in self.rules:
-            self.client.set(store_id, stored, ex=session_lifetime.total_seconds())
-        else:
-            super()._upsert_session(session_lifetime, session, store_id)
+        merged, ttl_s = planned
+        is_kept = merged is session and not is_changed and self._has_other_format(stored)
+        value = stored if is_kept and "stored-format" in self.rules else self.serializer.encode(merged)
+        self.client.set(store_id, value, ex=ttl_s)
 
     def _has_other_format(self, stored):
         return stored and stored.startswith(b"{") != self.serializer.encode({}).startswith(b"{")
@@ -122,5 +134,5 @@ class FlaskSite(SessionSite):
 
     def _interface(self):
         if self.cluster:
-            return SessionInterface(self.app, client=self.cluster.client)
+            return SessionInterface(self.app, client=self.cluster.client, bucket="web-sessions")
         return Reference(self, permanent=self.settings["permanent"], serialization_format=self.settings["format"])

@@ -7,7 +7,7 @@ import starsessions
 from starlette.requests import Request
 from starsessions.stores.redis import RedisStore
 
-from support.web_comparison.browser import ACTIONS, PageHistory, SessionSite, VirtualRedis
+from support.web_comparison.browser import ACTIONS, EVERY_FIELD, PageHistory, SessionSite, VirtualRedis, assigned
 from zdynamo import AsyncClient
 from zdynamo.errors import RequestError
 from zdynamo.web.starlette import SessionStore
@@ -51,7 +51,7 @@ class Reference(RedisStore):
     def __init__(self, site):
         super().__init__(connection=site.redis, gc_ttl=site.settings["gc_ttl"])
         self.rules = site.rules
-        self.history = PageHistory(site)
+        self.history = PageHistory(site, "__metadata__")
         self.has_read = False
         self.unknown_id = None
         self.loaded_id = None
@@ -68,24 +68,44 @@ class Reference(RedisStore):
     async def write(self, session_id, data, lifetime, ttl):
         if session_id == self.unknown_id and "unknown-id" in self.rules:
             session_id = starsessions.generate_session_id()
-        is_stored = await super().read(session_id, lifetime)
-        if self.has_read and self.history.would_recreate(session_id, is_stored=is_stored):
+        own = moved = _without_metadata(data)
+        if self.loaded_id not in (None, session_id):
+            moved = await self.take(own)
+        stored = await self.stored(session_id)
+        if self.has_read and self.history.would_recreate(session_id, is_stored=stored is not None):
             return session_id
-        save = session_id, _without_metadata(data), ttl if lifetime else self.gc_ttl
-        if not self.history.skips_save(*save) and self.history.admit_save(*save):
-            await super().write(session_id, data, lifetime, ttl)
+        save = session_id, moved, ttl if lifetime else self.gc_ttl
+        if not self.history.skips_save(*save) and (planned := self.history.plan_save(*save, stored)):
+            merged = json.dumps(planned[0] | {"__metadata__": json.loads(data)["__metadata__"]})
+            await super().write(session_id, merged, lifetime, ttl)
             if lifetime and ttl <= 0 and "ended-lifetime" in self.rules:
                 await super().remove(session_id)
-        await self.remove_replaced(session_id)
+        if moved is not own:
+            self.history.record_outdated(session_id, own)
+        if self.has_read:
+            self.loaded_id = session_id
+        assigned.get().clear()
         return session_id
 
     async def remove(self, session_id):
+        if self.loaded_id:
+            session = handler.get().connection.session
+            moved = dict(await self.take(_without_metadata(json.dumps(session))))
+            for name in session.keys() - {"__metadata__"}:
+                del session[name]
+            session.update(moved)
+            assigned.get().add(EVERY_FIELD)
         await super().remove(session_id)
-        await self.remove_replaced(session_id)
 
-    async def remove_replaced(self, session_id):
-        if self.loaded_id not in (None, session_id) and "replaced-id" in self.rules:
+    async def stored(self, session_id):
+        data = await super().read(session_id, lifetime=0)
+        return _without_metadata(data) if data else None
+
+    async def take(self, data):
+        moved = self.history.plan_move(self.loaded_id, data, await self.stored(self.loaded_id))
+        if "replaced-id" in self.rules:
             await super().remove(self.loaded_id)
+        return moved
 
 
 def _without_metadata(data):
@@ -104,7 +124,8 @@ class StarletteSite(SessionSite):
     def run(self, steps):
         if self.cluster:
             client = VirtualAsyncClient(self.cluster.client)
-            self.stores = {gc_ttl: SessionStore(client=client, gc_ttl=gc_ttl) for gc_ttl in self.choices["gc_ttl"]}
+            options = {"client": client, "bucket": "web-sessions"}
+            self.stores = {gc_ttl: SessionStore(gc_ttl=gc_ttl, **options) for gc_ttl in self.choices["gc_ttl"]}
         else:
             self.redis = AsyncVirtualRedis(self.clock)
         return super().run(steps)

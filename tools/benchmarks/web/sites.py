@@ -23,6 +23,7 @@ from zdynamo.devtools.local_cluster import HOST
 from zdynamo.web.flask import SessionInterface
 from zdynamo.web.starlette import SessionStore
 
+BUCKET = "web-sessions"
 USER = "ann"
 FRAGMENTS = {f"fragment:{number}": token_hex(250) for number in range(10)}
 CACHED_BYTES = 20_000
@@ -79,13 +80,17 @@ def flask_site(store: str, port: int) -> flask.Flask:
         app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis.Redis(host=HOST, port=port))
         flask_session.Session(app)
     else:
-        app.session_interface = SessionInterface(app)
+        app.session_interface = SessionInterface(app, bucket=BUCKET)
     app.add_url_rule("/<action>", view_func=lambda action: _serve(flask.session, action))
     return app
 
 
 def fastapi_site(store: str, port: int) -> fastapi.FastAPI:
-    sessions = RedisStore(connection=redis.asyncio.Redis(host=HOST, port=port)) if store == REDIS else SessionStore()
+    sessions: starsessions.SessionStore
+    if store == REDIS:
+        sessions = RedisStore(connection=redis.asyncio.Redis(host=HOST, port=port))
+    else:
+        sessions = SessionStore(bucket=BUCKET)
     app = fastapi.FastAPI()
     app.add_middleware(starsessions.SessionAutoloadMiddleware)
     app.add_middleware(starsessions.SessionMiddleware, store=sessions, lifetime=LIFETIME_SECONDS)

@@ -7,8 +7,13 @@ from django.conf import settings
 from django.contrib.sessions.backends.base import VALID_KEY_CHARS, CreateError, SessionBase, UpdateError
 from django.utils.crypto import get_random_string
 
+from zdynamo.client.api.steps import StepsTo
 from zdynamo.client.blocking import Client
-from zdynamo.web.sessions import UNKNOWN_VERSION, Baseline, Data, Sessions
+from zdynamo.client.engine.calls import T
+from zdynamo.web.fields import CLEARED, Data, Fields
+from zdynamo.web.sessions import UNKNOWN_VERSION, Baseline, Sessions, hash_id
+
+NOT_LOADED = Baseline(id_hash="")
 
 
 class SessionStore(SessionBase):
@@ -18,8 +23,17 @@ class SessionStore(SessionBase):
         super().__init__(session_key)
         options = getattr(settings, "ZDYNAMO_SESSIONS", {})
         serializer = self.serializer()
-        self._sessions = Sessions(Client, options, framework="django", encode=serializer.dumps, decode=serializer.loads)
-        self._baseline = Baseline(session_id="")
+        self._sessions = Sessions(
+            Client,
+            options,
+            framework="django",
+            encode=lambda data: serializer.dumps(dict(data)),
+            decode=serializer.loads,
+            expiry_field="_session_expiry",
+            default_bucket="web-sessions",  # Django ties a login to the site's SECRET_KEY.
+        )
+        self._baseline = NOT_LOADED
+        self._replaced = NOT_LOADED  # The baseline before the latest `create`.
 
     def load(self) -> Data:
         loaded = self._load(self.session_key)
@@ -27,7 +41,7 @@ class SessionStore(SessionBase):
             self._session_key = None
             return {}
         data, self._baseline = loaded
-        return data
+        return Fields(data)
 
     def exists(self, session_key: str | None) -> bool:
         return self._load(session_key) is not None
@@ -46,21 +60,41 @@ class SessionStore(SessionBase):
             self.create()
             return
         baseline = self._baseline
+        id_hash = hash_id(self.session_key)
+        ttl_s = self.get_expiry_age()
+        assigned = _assigned_in(data)
         if must_create:
-            baseline = Baseline(self.session_key)
-        elif baseline.session_id != self.session_key:  # `clear` replaces the data without loading it.
-            baseline = Baseline(self.session_key, UNKNOWN_VERSION)
-        elif self._sessions.can_skip_save(baseline, data, self.get_expiry_age()) and self._load(self.session_key):
+            self._replaced = baseline
+            baseline = Baseline(id_hash)
+            assigned = set()  # `cycle_key` still needs the page's own set.
+        elif baseline.id_hash != id_hash:  # `clear` replaces the data without loading it.
+            baseline = Baseline(id_hash, UNKNOWN_VERSION)
+        elif self._sessions.can_skip_save(baseline, data, ttl_s) and self._run(self._sessions.is_current(baseline)):
+            self._session_cache = Fields(data)
             return  # Django always sets the cookie, so the second read must rule out a concurrent login.
-        saved = self._sessions.client._run(self._sessions.save(baseline, data, self.get_expiry_age()))
+        saved = self._run(self._sessions.save(baseline, data, ttl_s, assigned))
         if saved is None:
             raise CreateError if must_create else UpdateError
         self._baseline = saved
+        self._session_cache = Fields(data)
 
     def delete(self, session_key: str | None = None) -> None:
         session_key = self.session_key if session_key is None else session_key
-        if session_key:
-            self._sessions.client._run(self._sessions.delete(session_key))
+        if not session_key:
+            return
+        id_hash = hash_id(session_key)
+        if session_key == self.session_key or id_hash != self._replaced.id_hash:
+            self._run(self._sessions.delete(id_hash))
+            if id_hash == self._baseline.id_hash:  # A later `cycle_key` must not mistake this for a concurrent logout.
+                self._baseline = NOT_LOADED
+            return
+        # `cycle_key` and `acycle_key` have copied the page's data to a new key, and now delete the former one.
+        data = self._session_cache
+        is_merged = self._run(self._sessions.take(self._replaced, data, _assigned_in(data)))
+        self._replaced = NOT_LOADED
+        self._session_cache = Fields(data)
+        if is_merged:
+            self.save()
 
     @classmethod
     def clear_expired(cls) -> None:
@@ -71,4 +105,12 @@ class SessionStore(SessionBase):
         return get_random_string(length=32, allowed_chars=VALID_KEY_CHARS)
 
     def _load(self, session_key: str | None) -> tuple[Data, Baseline] | None:
-        return self._sessions.client._run(self._sessions.load(session_key)) if session_key else None
+        return self._run(self._sessions.load(hash_id(session_key))) if session_key else None
+
+    def _run(self, steps: StepsTo[T]) -> T:
+        return self._sessions.client._run(steps)
+
+
+def _assigned_in(data: Data) -> set[Any]:
+    """Django's `clear` replaces the `Fields` with a plain dict."""
+    return getattr(data, "assigned", {CLEARED})

@@ -1,0 +1,267 @@
+"""The section "Overlapping pages" of docs/guide/applications.md, in each framework."""
+
+import asyncio
+import gc
+import json
+import pickle
+import time
+from concurrent.futures import ThreadPoolExecutor
+from threading import Barrier
+
+import pytest
+import starsessions
+from asgiref.sync import async_to_sync
+from django.test import override_settings
+from support.websites import BUCKETS, LIFETIME_S, DjangoSite, FlaskSite, StarletteSite
+
+from zdynamo.web import starlette
+from zdynamo.web.django import SessionStore
+
+pytestmark = pytest.mark.slow
+
+LOADED = {"user": 7, "theme": "light", "cart": ["tea"]}
+
+
+@pytest.fixture
+def cluster(zdynamo_cluster_factory):
+    with zdynamo_cluster_factory(nodes=1, partitions=2, buckets=BUCKETS) as cluster:
+        yield cluster
+
+
+@pytest.fixture(params=[DjangoSite, FlaskSite, StarletteSite])
+def site(request, cluster):
+    return request.param(cluster)
+
+
+def assign(**fields):
+    return lambda session: session.update(fields)
+
+
+def remove(name):
+    return lambda session: session.pop(name)
+
+
+def add_milk(session):
+    session["cart"].append("milk")
+
+
+def write_back_cart(session):
+    session["cart"] = session["cart"]
+
+
+def repeat_user(session):
+    session["user"] = 7
+
+
+def overlap(site, slow, fast, data=LOADED):
+    """Run `fast` in another page, between the load and the view `slow`. Return the slow page's old and new cookie."""
+
+    def view(session):
+        assert session.keys()
+        assert site.page(cookie, fast).status == 200
+        slow(session)
+
+    cookie = site.write(**data).cookie
+    page = site.page(cookie, view)
+    assert (page.status, page.errors) == (200, [])
+    return cookie, page.cookie
+
+
+def ttl_s(cluster):
+    sessions = cluster.client().bucket("web-sessions")
+    (key,) = sessions.keys()
+    return sessions.get(key).expires_ms / 1000 - time.time()
+
+
+@pytest.mark.parametrize(
+    ("slow", "fast", "result"),
+    [
+        (assign(theme="dark"), assign(city="Oslo"), LOADED | {"theme": "dark", "city": "Oslo"}),
+        (remove("theme"), add_milk, {"user": 7, "cart": ["tea", "milk"]}),
+        (add_milk, remove("user"), {"theme": "light", "cart": ["tea", "milk"]}),
+        (assign(theme="dark"), assign(theme="blue"), LOADED | {"theme": "dark"}),
+        (assign(theme="light"), assign(theme="blue", city="Oslo"), LOADED | {"city": "Oslo"}),
+        (write_back_cart, add_milk, LOADED | {"cart": ["tea", "milk"]}),
+        (repeat_user, remove("user"), {"theme": "light", "cart": ["tea"]}),
+    ],
+)
+def test_a_save_changes_only_the_fields_that_its_page_wrote(site, slow, fast, result):
+    cookie, _ = overlap(site, slow, fast)
+
+    assert site.read(cookie) == result
+
+
+def test_clear_also_removes_the_fields_of_another_page(site):
+    def log_out(session):
+        session.clear()
+        session["message"] = "Goodbye"
+
+    _, cookie = overlap(site, log_out, assign(user=7), data={"theme": "light"})
+
+    assert site.read(cookie) == {"message": "Goodbye"}
+
+
+def test_a_new_id_keeps_the_changes_of_another_page(site):
+    def confirm_password(session):
+        site.regenerate_id(session)
+        session["confirmed"] = True
+
+    old, new = overlap(site, confirm_password, add_milk)
+
+    assert site.read(new) == LOADED | {"cart": ["tea", "milk"], "confirmed": True}
+    assert site.read(old) == {}
+
+
+@pytest.mark.parametrize("deletes_session", [False, True])
+@pytest.mark.parametrize("logs_in", [False, True])
+def test_a_new_id_undoes_a_logout_only_if_its_page_logs_in(site, deletes_session, logs_in):
+    def view(session):
+        session["theme"] = "dark"
+        site.regenerate_id(session)
+        session.update({"user": 8} if logs_in else {})
+
+    log_out = (lambda session: getattr(session, "flush", session.clear)()) if deletes_session else remove("user")
+    old, new = overlap(site, view, log_out)
+
+    assert site.read(new).get("user") == (8 if logs_in else None)
+    assert site.read(new)["theme"] == "dark"
+    assert site.read(old) == {}
+
+
+def test_a_login_that_is_submitted_twice_succeeds(site):
+    def log_in(session):
+        session["user"] = 7
+        site.regenerate_id(session)
+
+    _, cookie = overlap(site, log_in, log_in)
+
+    assert site.read(cookie)["user"] == 7
+
+
+def test_a_slow_page_does_not_restore_a_replaced_id(site):
+    def view(session):
+        session["user"] = 8
+        site.page(cookie, site.regenerate_id)
+
+    cookie = site.write(user=7).cookie
+    site.page(cookie, view)
+
+    assert site.read(cookie) == {}
+
+
+@pytest.mark.parametrize("framework", [FlaskSite, StarletteSite])
+def test_many_concurrent_pages_all_keep_their_fields(framework, cluster):
+    def page(name):
+        return site.page(cookie, lambda session: (loaded.wait(), session.update({name: 1}))).status
+
+    site = framework(cluster)
+    names = list("abcdefghijkl")
+    loaded = Barrier(len(names))
+    cookie = site.write(user=7).cookie
+
+    with ThreadPoolExecutor(len(names)) as pool:
+        assert set(pool.map(page, names)) == {200}
+
+    assert site.read(cookie).keys() == {"user", *names}
+
+
+def test_flask_keeps_the_field_of_another_page_when_it_removes_its_last(cluster):
+    site = FlaskSite(cluster)
+
+    _, cookie = overlap(site, remove("message"), assign(city="Oslo"), data={"message": "Hello"})
+
+    assert site.read(cookie) == {"city": "Oslo"}
+
+
+def test_django_keeps_the_lifetime_that_another_page_has_set(cluster):
+    overlap(DjangoSite(cluster), add_milk, lambda session: session.set_expiry(600))
+
+    assert ttl_s(cluster) == pytest.approx(600, rel=0.1)
+
+
+def test_starlette_keeps_the_lifetime_that_another_page_has_set(cluster):
+    site = StarletteSite(cluster)
+    site.is_rolling = False
+
+    overlap(site, add_milk, lambda _: starsessions.get_session_metadata(site.request.get()).update(lifetime=600))
+
+    assert ttl_s(cluster) == pytest.approx(600, rel=0.1)
+
+
+def test_django_follows_the_same_rules_in_an_async_view(cluster):
+    async def view():
+        session = SessionStore(cookie)
+        await session.aset("theme", "light")
+        await asyncio.to_thread(site.page, cookie, lambda other: (other.pop("user"), other.update({"theme": "blue"})))
+        await session.acycle_key()
+        await session.aupdate({"city": "Oslo"})
+        await session.asave()
+        return session.session_key
+
+    site = DjangoSite(cluster)
+    cookie = site.write(**LOADED).cookie
+
+    with site.settings():
+        new = async_to_sync(view)()
+    gc.collect()  # The thread of `async_to_sync` ends only when its executor is collected.
+
+    assert site.read(new) == {"theme": "light", "cart": ["tea"], "city": "Oslo"}
+    assert site.read(cookie) == {}
+
+
+@pytest.mark.parametrize("destroys", [False, True])
+def test_starlette_does_not_undo_a_logout_with_a_second_save_under_a_new_id(cluster, destroys):
+    def view(session):
+        handler = starsessions.get_session_handler(site.request.get())
+        if destroys:
+            asyncio.run(handler.destroy())
+        handler.regenerate_id()
+        asyncio.run(handler.save(LIFETIME_S))
+        session["theme"] = "dark"
+
+    site = StarletteSite(cluster)
+
+    _, cookie = overlap(site, view, remove("user"))
+
+    assert site.read(cookie) == {"theme": "dark", "cart": ["tea"]}
+
+
+def test_starlette_merges_for_a_direct_caller_even_in_another_worker(cluster):
+    def store():
+        return starlette.SessionStore(client=cluster.async_client(), bucket="web-sessions")
+
+    site = StarletteSite(cluster)
+    cookie = site.write(**LOADED).cookie
+    session = json.loads(asyncio.run(store().read(cookie, LIFETIME_S)))
+    site.page(cookie, remove("user"))
+
+    asyncio.run(store().write(cookie, json.dumps(session | {"theme": "dark"}).encode(), LIFETIME_S, ttl=LIFETIME_S))
+
+    assert site.read(cookie) == {"theme": "dark", "cart": ["tea"]}
+
+
+def test_starlette_never_accepts_an_unknown_id_from_a_direct_caller(cluster):
+    store = starlette.SessionStore(client=cluster.async_client(), bucket="web-sessions")
+    session = json.loads(asyncio.run(store.read("unknown", LIFETIME_S)))
+
+    for _ in range(2):
+        asyncio.run(store.write("unknown", json.dumps(session | LOADED).encode(), LIFETIME_S, ttl=LIFETIME_S))
+
+    assert StarletteSite(cluster).read("unknown") == {}
+
+
+class Pickle(starsessions.Serializer):
+    dumps = serialize = staticmethod(pickle.dumps)
+    loads = deserialize = staticmethod(pickle.loads)
+
+
+class User:
+    """It equals no copy of itself."""
+
+
+def test_a_pickled_object_that_a_page_only_loaded_does_not_undo_a_logout(cluster):
+    with override_settings(SESSION_SERIALIZER=f"{__name__}.Pickle"):
+        for site in DjangoSite(cluster), StarletteSite(cluster, serializer=Pickle()):
+            cookie, _ = overlap(site, add_milk, remove("user"), data={"user": User(), "cart": []})
+
+            assert site.read(cookie) == {"cart": ["milk"]}
