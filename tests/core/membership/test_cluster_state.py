@@ -1,10 +1,12 @@
 """A node detects a stale data directory, because its peers remember its later starts."""
 
 import pytest
+from msgspec.structs import replace
 from support.memberships import WALL_MS, LoneMembership, logged_events
 from support.nodes import layout_of, member
 
-from zdynamo.core.membership.events import NewView, Persist, SavedMembership
+from zdynamo.core.membership.events import NewView, Persist, SavedMembership, SavedVote
+from zdynamo.core.ring.layout import amended
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol.cluster import Constants, MemberRecord
 
@@ -55,3 +57,12 @@ def test_the_previous_start_does_not_make_the_directory_stale() -> None:
 
     assert a.view.old_copy == 0
     assert logged_events(effects) == []
+
+
+def test_a_sole_voter_recognizes_the_layout_of_its_vote_without_a_field_that_0_12_clears() -> None:
+    layout = amended(layout_of("a"), (), ())
+    cluster = LoneMembership(saved()).membership.cluster
+    cluster.vote = SavedVote(layout=replace(layout, has_term_floor=True))
+
+    assert cluster.adopt_layout(layout)
+    assert not cluster.missed_join

@@ -25,6 +25,7 @@ class VoterSet:
         self.is_quorum = cache(self._is_quorum)  # One entry for each subset of the voters that has occurred.
         self.me = frozenset((placement.me,))
         self.peers = tuple(sorted(set().union(*replica_sets) - self.me))
+        self.ids = [each for each in placement.view.layout.voter_ids if each[0] in self.me.union(self.peers)]
         self.peers_up = placement.others_up(self.peers)
         self.has_quorum = self.is_quorum(self.me.union(self.peers_up))
         self.needs_peers = self.has_quorum and not self.is_quorum(self.me)

@@ -35,7 +35,7 @@ class Administrator:
             yield Pause(RETRY_MS)
 
     def change_settings(self, for_ms: int) -> Steps:
-        """Create an eventually consistent bucket and change its TTL. Each change ends all terms."""
+        """Create an eventually consistent bucket and change its TTL. The terms outlast each change."""
         for number in range(1, 4):
             yield Pause(self._random.random() * for_ms / 3)
             expiry_ms = number * 1_000
