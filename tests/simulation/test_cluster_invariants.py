@@ -226,6 +226,19 @@ def test_an_unfinished_change_of_the_layout_is_detected() -> None:
     ]
 
 
+@pytest.mark.parametrize(("weight", "problems"), [(1, ["a sees b without partitions"]), (2, [])])
+def test_a_member_must_own_a_partition_only_if_its_share_is_a_whole_replica(weight, problems) -> None:
+    simulation = cluster(names=("a", "b"), partitions=2, n=1)
+    node = simulation.nodes["a"]
+    me, layout = node.view.me.id, node.view.layout
+    members = tuple(replace(each, weight=weight) if each.id == me else each for each in layout.members)
+    index = [each.id for each in members].index(me)
+
+    node.view = replace(node.view, layout=replace(layout, members=members, places=((index,), (index,))))
+
+    assert described(cluster_invariants.all_own, simulation) == problems
+
+
 def test_a_record_that_bypassed_the_index_or_its_partition_is_detected() -> None:
     simulation = cluster(names=("a",))
     store = simulation.disks["a"].store
