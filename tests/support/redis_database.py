@@ -97,7 +97,7 @@ async def reply_of(future: "asyncio.Future[Any]") -> Any:
 
 @asynccontextmanager
 async def caller_of(via: InProcessCluster | Relay | str, token: str = "", **options: Any) -> AsyncIterator[Caller]:
-    """Yield a caller whose first command starts without waiting for the connection or the cluster's time."""
+    """Yield a caller that is connected to a node with a confirmed time."""
     if isinstance(via, InProcessCluster):
         client = LoopClient(*via.addresses, context=via.context)
     else:
@@ -105,6 +105,5 @@ async def caller_of(via: InProcessCluster | Relay | str, token: str = "", **opti
     async with client:
         caller = Caller(client, **options)
         await client.topology()
-        while not caller.clock.is_confirmed():
-            await caller.clock.confirm()
+        await caller.clock.confirm()
         yield caller

@@ -22,6 +22,7 @@ from zdynamo.redis.migration.copier import Copier
 from zdynamo.redis.migration.source import count_calls, open_source
 from zdynamo.redis.migration.target import Writes, prepare_bucket
 from zdynamo.redis.migration.url import SourceUrl
+from zdynamo.redis.replies import CommandError
 
 CONNECT_MS = 5_000  # For the first request to the cluster.
 REPORT_S = 1.0  # The interval between progress lines in JSON.
@@ -110,15 +111,15 @@ async def import_database(job: Job, addresses: tuple[str, ...], timeout_ms: int)
         pass  # Only a test, before anything is written. The connections would not survive a long deletion.
     async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
         topology = await client.topology(deadline_ms=min(timeout_ms, CONNECT_MS))
-        clock = ClusterClock(client, timeout_ms)
-        await clock.confirm()
-        if not clock.is_confirmed():
-            raise Refused("no node has a confirmed time, which expiry times need: check zdynamo status")
+        try:
+            await ClusterClock(client, timeout_ms).confirm()
+        except CommandError:
+            raise Refused("no node has a confirmed time, which expiry times need: check zdynamo status") from None
         await prepare_bucket(client, topology, job.bucket)
         await _empty_bucket(job, client)
         async with (
             open_source(job.url, job.tls, follow=job.follow, on_wait=note) as source,
-            aclosing(Copier(source, client, clock, Writes(job.bucket, topology), job.report_skipped)) as copier,
+            aclosing(Copier(source, client, Writes(job.bucket, topology), job.report_skipped)) as copier,
         ):
             await _copy(job, copier, await source.count_keys())
             for omission in await find_omissions(source, job.url.database):

@@ -3,7 +3,7 @@
 import pytest
 from support.owners import Owners
 
-from zdynamo.protocol.client import Mutated
+from zdynamo.protocol.client import KEEP_TTL, Mutated
 
 HOUR_MS = 3_600_000
 TTL_MS = 600_000  # Longer than the minute for which nodes doubt a step.
@@ -97,3 +97,59 @@ def test_a_step_forward_expires_other_keys_a_minute_late():
     owners.step_clocks(HOUR_MS)
 
     assert_ends_after(owners, 60_000, "abc")
+
+
+def change(owners, operation="put", **fields):
+    request = owners.mutate("a", operation, issued_ms=owners.now("a").wall_ms, **fields)
+    assert type(owners.run(request, "abc")) is Mutated
+
+
+@pytest.mark.parametrize("step_ms", [0, HOUR_MS])
+@pytest.mark.parametrize("renewals", [0, 2])
+def test_the_lease_of_a_redis_lock_is_exactly_its_ttl(renewals, step_ms):
+    owners = Owners()
+    for _ in range(1 + renewals):
+        owners.advance(TTL_MS // 2)
+        change(owners, value=b"holder", ttl_ms=TTL_MS, is_lock=True)
+
+    owners.step_clocks(step_ms)
+
+    assert_ends_after(owners, TTL_MS, "abc")
+
+
+def test_a_new_ttl_gives_no_lease_to_a_value_without_one():
+    owners = Owners()
+    change(owners, value=b"session")
+    change(owners, value=b"session", ttl_ms=TTL_MS, is_lock=True)
+
+    owners.advance(TTL_MS - 1)
+    for name in "abc":
+        owners.cut_power(name)
+    owners.advance(1)
+
+    assert owners.read("abc") is None
+
+
+@pytest.mark.parametrize("among", ["abc", "bc"], ids=["same proposer", "other proposer"])
+@pytest.mark.parametrize(
+    "fields", [{"operation": "append", "value": b"er"}, {"value": b"holder", "ttl_ms": KEEP_TTL}], ids=["append", "put"]
+)
+def test_a_write_that_keeps_the_ttl_keeps_the_rest_of_the_lease(fields, among):
+    owners = Owners()
+    change(owners, value=b"hold", ttl_ms=TTL_MS, is_lock=True)
+    owners.step_clocks(HOUR_MS)
+    owners.advance(TTL_MS // 3)
+
+    change(owners, **fields)
+
+    assert_ends_after(owners, TTL_MS - TTL_MS // 3, among)
+
+
+@pytest.mark.parametrize("step_ms", [0, 5_000, HOUR_MS])
+def test_a_get_reports_the_rest_of_a_lease(step_ms):
+    owners = Owners()
+    change(owners, value=b"holder", ttl_ms=TTL_MS, is_lock=True)
+    owners.step_clocks(step_ms)
+    owners.advance(1_000)
+
+    assert owners.run(owners.get("a"), "abc").lease_left_ms == TTL_MS - 1_000

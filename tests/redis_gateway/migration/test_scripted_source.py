@@ -53,7 +53,7 @@ def test_changes_before_the_stop_are_copied_and_no_outdated_value_remains(source
     async def follow(cluster):
         async with caller_of(cluster) as caller, open_source(parse_url(source.url), None, follow=True) as opened:
             writes = Writes("redis0", await caller.client.topology())
-            copier = Copier(opened, caller.client, caller.clock, writes, lambda key, _: skipped.append(key))
+            copier = Copier(opened, caller.client, writes, lambda key, _: skipped.append(key))
             async for _ in copier.scan():
                 pass
             if is_during_poll:

@@ -20,12 +20,6 @@ from zdynamo.testkit.cluster import InProcessCluster
 READS_CLOCK = re.compile(rb"p?ttl|p?expiretime", re.IGNORECASE)
 
 
-async def timed_peer(server) -> Peer:
-    """Return a peer whose commands can be single, which requires the cluster's time."""
-    await server.gateway.clock.confirm()
-    return Peer(server)
-
-
 def single_count(server) -> int:
     return list(server.gateway.database._context.queues.values()).count(None)
 
@@ -37,7 +31,7 @@ async def test_single_and_queued_commands_give_the_same_replies_and_values(
 ) -> None:
     episode, singles = Episode(random.Random(seed), f"same{seed}"), 0
     async with unbound_server(cluster) as server:
-        alone, queued = await timed_peer(server), Peer(server)
+        alone, queued = Peer(server), Peer(server)
         queued.send("SELECT 1")
         await queued.replies()
 
@@ -62,7 +56,7 @@ async def test_single_and_queued_commands_give_the_same_replies_and_values(
 @in_event_loop
 async def test_commands_wait_for_the_single_command_on_their_key(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        first, second = await timed_peer(server), Peer(server)
+        first, second = Peer(server), Peer(server)
 
         first.send(request("SET", "waited", 1))
         assert single_count(server) == 1
@@ -78,7 +72,7 @@ async def test_commands_wait_for_the_single_command_on_their_key(cluster: InProc
 @in_event_loop
 async def test_a_single_write_is_refused_after_a_pause(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        peer, now_ms = await timed_peer(server), 0
+        peer, now_ms = Peer(server), 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
         watcher = asyncio.create_task(server.gateway.stalls.watch())
         await asyncio.sleep(0)
@@ -94,7 +88,7 @@ async def test_a_single_write_is_refused_after_a_pause(cluster: InProcessCluster
 @in_event_loop
 async def test_an_interrupted_single_command_gets_one_reply(cluster: InProcessCluster, words: list, code: str) -> None:
     async with unbound_server(cluster) as server:
-        peer = await timed_peer(server)
+        peer = Peer(server)
         peer.send(request(*words))
 
         peer.connection.interrupt()
@@ -106,7 +100,7 @@ async def test_an_interrupted_single_command_gets_one_reply(cluster: InProcessCl
 @in_event_loop
 async def test_a_single_command_is_answered_before_its_connection_closes(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        ending, refused = await timed_peer(server), Peer(server)
+        ending, refused = Peer(server), Peer(server)
         ending.send(request("SET", "last", 1))
         refused.send(request("GET", "other"))
 
@@ -124,23 +118,21 @@ def is_taken(server, *words: bytes) -> bool:
 
 
 @in_event_loop
-async def test_no_command_is_single_before_the_time_is_confirmed(cluster: InProcessCluster) -> None:
+async def test_only_a_command_that_needs_no_time_is_single(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        assert not is_taken(server, b"set", b"early", b"1", b"ex", b"60")
+        assert not is_taken(server, b"set", b"time", b"1", b"exat", b"9000000000")
+        assert is_taken(server, b"set", b"duration", b"1", b"ex", b"60")
 
 
 @in_event_loop
 async def test_a_write_without_a_native_form_is_not_single(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        await server.gateway.clock.confirm()
-
         assert not is_taken(server, b"lpush", b"list", b"1")
 
 
 @in_event_loop
 async def test_a_write_is_not_single_in_the_quiet_window_of_its_key(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        await server.gateway.clock.confirm()
         for _ in range(HOT_WRITES_MIN):
             server.gateway.database._context.hot_keys.record(hash(("redis0", b"hot")), HOT_MS, now_ms=0)
         server.gateway.clock.now_ms = lambda: SECOND_MS  # A window starts with the next second.
@@ -152,7 +144,7 @@ async def test_a_write_is_not_single_in_the_quiet_window_of_its_key(cluster: InP
 @in_event_loop
 async def test_lone_commands_that_depend_on_the_value_get_the_replies_of_redis(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        peer = await timed_peer(server)
+        peer = Peer(server)
         replies = []
 
         for command in ("SETNX lone a", "SETNX lone b", "GETSET lone c", "INCR lone"):
@@ -165,7 +157,7 @@ async def test_lone_commands_that_depend_on_the_value_get_the_replies_of_redis(c
 @in_event_loop
 async def test_a_single_write_that_is_refused_gets_an_error(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
-        peer = await timed_peer(server)
+        peer = Peer(server)
 
         peer.send(request("SET", bytes(NodeLimits().key_bytes_max + 1), 1))
 

@@ -77,10 +77,15 @@ class Status(Service):
     def _describe_briefly(self, request: bytes) -> NodeDescription:
         view = self._placement.view
         counters = {"partitions.recovering": self._counters.get("partitions.recovering", 0)}
+        wall_ms, latest_wall_ms = self._trusted_times_ms()
         return NodeDescription(
             request, view.me.id, view.me.name, view.cluster, counters, notices=(), engine="", durability="",
             uptime_ms=0, hints=(), statistics=NO_STATISTICS, version=__version__,
+            wall_ms=wall_ms, latest_wall_ms=latest_wall_ms,
         )  # fmt: skip
+
+    def _trusted_times_ms(self) -> tuple[int, int]:
+        return (self._clock.wall_ms, self._clock.latest_wall_ms) if self._clock.is_trusted else (0, 0)
 
     def _describe(self) -> NodeDescription:
         view = self._placement.view
@@ -97,8 +102,7 @@ class Status(Service):
             self._limits.r, self._limits.w, BOUNDS_US, self.requests.requests(), self.turns.histogram(), sizes, digests,
             view.buckets_differ, view.views_differ, store.syncs.durations.histogram() if store.durable else None,
         )  # fmt: skip
-        clock = self._clock
-        wall_ms, latest_wall_ms = (clock.wall_ms, clock.latest_wall_ms) if clock.is_trusted else (0, 0)
+        wall_ms, latest_wall_ms = self._trusted_times_ms()
         return NodeDescription(
             b"", view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             self._step.now_ms - self._started_at_ms, self._hints(), statistics, __version__, NEWEST_LEVEL, view.level,

@@ -216,10 +216,13 @@ class Replica:
         count before any node stored it, so no wall clock can end it early.
         """
         is_due = register.has_expired(self.clock.safe_wall_ms + self.clock.skew_ms)
-        if not (is_due and register.lease_ms):
-            return is_due
-        stored_for_ms = self.clock.monotonic_ms - self._renewed_at_ms.get(key, self._started_at_ms)
-        return stored_for_ms >= register.lease_ms and decode_register(self.fetch(key)).revision == register.revision
+        return is_due and not self.lease_left_ms(key, register)
+
+    def lease_left_ms(self, key: bytes, register: Register) -> int:
+        """Return the rest of a register's lease, or 0 if it has none. A revision counts from when it is stored here."""
+        if not register.lease_ms or decode_register(self.fetch(key)).revision != register.revision:
+            return register.lease_ms
+        return max(0, self._renewed_at_ms.get(key, self._started_at_ms) + register.lease_ms - self.clock.monotonic_ms)
 
     def record_latest_write(self) -> None:
         """Raise `latest_write` to the clock's last time, in the same commit as the write that has this time."""

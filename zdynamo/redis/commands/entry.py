@@ -5,6 +5,7 @@ from typing import Any, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Raw, Struct
+from msgspec.structs import astuple, replace
 
 from zdynamo.protocol.linearizable import EXPIRED_MS, VALUE_BYTES_MAX
 from zdynamo.redis.commands.drafts import COLLECTION_BYTES_MAX as COLLECTION_BYTES_MAX
@@ -33,6 +34,7 @@ class Entry(Struct, frozen=True):
     expires_ms: int = 0  # Unix time. If zero, the key never expires.
     content_type: str = ""  # Set only for bytes that another kind of client wrote.
     packed: bytes | None = None  # The stored bytes, if `value` is only their rendering as text.
+    ttl_ms: int = 0  # If a command has just given a duration, this replaces `expires_ms`, which is only an estimate.
 
 
 # The state after a command has deleted the key. Like any expired entry, it counts as absent. Unlike None, it shows that
@@ -75,12 +77,12 @@ def thaw(state: State) -> State:
     """Return the state with a draft in place of its collection. Any other state is returned unchanged."""
     if state is None or type(state.value) not in _DRAFTS:
         return state
-    return Entry(_DRAFTS[type(state.value)](state.value), state.expires_ms)
+    return replace(state, value=_DRAFTS[type(state.value)](state.value))
 
 
 def freeze(entry: Entry) -> Entry:
     """Return the entry with a collection in place of its draft. Any other entry is returned unchanged."""
-    return Entry(entry.value.freeze(), entry.expires_ms) if isinstance(entry.value, Draft) else entry
+    return replace(entry, value=entry.value.freeze()) if isinstance(entry.value, Draft) else entry
 
 
 def collection_in(state: State, kind: type[SomeDraft]) -> SomeDraft:
@@ -94,7 +96,12 @@ def collection_in(state: State, kind: type[SomeDraft]) -> SomeDraft:
 
 def with_collection(state: State, collection: Draft[Any]) -> State:
     """Return a new entry, which marks a write, with the same expiry. An empty collection deletes the key."""
-    return Entry(collection, state.expires_ms if state else 0) if collection else None
+    return with_value(state, collection) if collection else None
+
+
+def with_value(state: State, value: Value, content_type: str = "") -> Entry:
+    """Return a new entry with the same expiry."""
+    return Entry(value, state.expires_ms, content_type, ttl_ms=state.ttl_ms) if state else Entry(value)
 
 
 def check_size(value: Value) -> None:
@@ -111,6 +118,7 @@ class _EncodedEntry(Struct, array_like=True):
     expires_ms: int
     content_type: str
     packed: bytes | None
+    ttl_ms: int
 
 
 _ARRAY_TYPES: dict[bytes, Callable[[list[Any]], Value]] = {
@@ -127,7 +135,7 @@ def encode_state(state: State) -> bytes:
     if state is None:
         return _encode(None)
     value = Raw(_encode(state.value))
-    return _encode(_EncodedEntry(value, type_name(state), state.expires_ms, state.content_type, state.packed))
+    return _encode(_EncodedEntry(value, type_name(state), *astuple(state)[1:]))
 
 
 def decode_state(data: bytes) -> State:
@@ -137,4 +145,4 @@ def decode_state(data: bytes) -> State:
     value = msgspec.msgpack.decode(entry.value)
     if isinstance(value, list):
         value = _ARRAY_TYPES[entry.type_name](value)
-    return Entry(value, entry.expires_ms, entry.content_type, entry.packed)
+    return Entry(value, entry.expires_ms, entry.content_type, entry.packed, entry.ttl_ms)

@@ -3,6 +3,7 @@
 from msgspec import Struct
 from msgspec.structs import replace
 
+from zdynamo.protocol.client import TTL_MS_MAX
 from zdynamo.protocol.linearizable import TIME_MS_MAX
 from zdynamo.redis.commands.entry import Arguments, Entry, Result, State
 from zdynamo.redis.commands.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
@@ -26,6 +27,12 @@ class TimeFormat(Struct, frozen=True):
             raise CommandError(b"ERR invalid expire time in '%s' command" % command.lower())
         return time_ms
 
+    def expire(self, entry: Entry, time_ms: int, now_ms: int) -> Entry:
+        """Return the entry with a time that `parse` returned, which may be in the past."""
+        is_duration = self.is_relative and 0 < time_ms - now_ms <= TTL_MS_MAX  # Nodes accept no longer one.
+        expires_ms = max(1, min(time_ms, EXPIRES_MS_MAX))
+        return replace(entry, expires_ms=expires_ms, ttl_ms=time_ms - now_ms if is_duration else 0)
+
     def format(self, time_ms: int, now_ms: int) -> int:
         """Convert a Unix time in milliseconds to this format, rounding to the nearest unit."""
         return (time_ms - (now_ms if self.is_relative else 0) + self.unit_ms // 2) // self.unit_ms
@@ -35,19 +42,16 @@ EX, PX = TimeFormat(1000, is_relative=True), TimeFormat(1, is_relative=True)
 EXAT, PXAT = TimeFormat(1000, is_relative=False), TimeFormat(1, is_relative=False)
 TIME_OPTIONS = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
 # TAKE waits for the time on behalf of the step after it, which discards a value that has expired.
-_TIMED_COMMANDS = {b"expire", b"pexpire", b"expireat", b"pexpireat", b"ttl", b"pttl", b"setex", b"psetex", TAKE}
+_TIMED_COMMANDS = {b"expireat", b"pexpireat", b"ttl", b"pttl", TAKE}
+_TIMED_OPTIONS = {b"exat", b"pxat", b"gt", b"lt"}
+_COMMANDS_WITH_OPTIONS = {b"set", b"getex", b"expire", b"pexpire"}
 
 
 def uses_clock(arguments: Arguments) -> bool:
-    """Return True if the effect or the reply of a data command depends on the current time."""
+    """Return True if a data command needs the current time. One that only gives a duration does not."""
     name = arguments[0].lower()
-    options = arguments[3:] if name == b"set" else arguments[2:] if name == b"getex" else ()
-    return name in _TIMED_COMMANDS or any(word.lower() in TIME_OPTIONS for word in options)
-
-
-def expiring_at(entry: Entry, time_ms: int) -> Entry:
-    """Return the entry with another expiry time, which may be in the past."""
-    return replace(entry, expires_ms=max(1, min(time_ms, EXPIRES_MS_MAX)))
+    options = arguments[3 - (name == b"getex") :] if name in _COMMANDS_WITH_OPTIONS else ()
+    return name in _TIMED_COMMANDS or not _TIMED_OPTIONS.isdisjoint(map(bytes.lower, options))
 
 
 def expire(time_format: TimeFormat, state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -64,7 +68,7 @@ def expire(time_format: TimeFormat, state: State, arguments: Arguments, now_ms: 
     }
     if not all(is_met[condition] for condition in conditions):
         return state, 0
-    return expiring_at(state, time_ms), 1
+    return time_format.expire(state, time_ms, now_ms), 1
 
 
 def _parse_conditions(options: Arguments) -> set[bytes]:
@@ -88,4 +92,4 @@ def ttl(time_format: TimeFormat, state: State, arguments: Arguments, now_ms: int
 def persist(state: State, arguments: Arguments, now_ms: int) -> Result:
     if state is None or not state.expires_ms:
         return state, 0
-    return replace(state, expires_ms=0), 1
+    return replace(state, expires_ms=0, ttl_ms=0), 1

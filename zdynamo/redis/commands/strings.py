@@ -5,8 +5,8 @@ from collections.abc import Container
 from msgspec import Struct
 
 from zdynamo.protocol.linearizable import is_utf8
-from zdynamo.redis.commands.entry import Arguments, Entry, Result, State, string_in, type_name
-from zdynamo.redis.commands.expiry import TIME_OPTIONS, TimeFormat, expiring_at, persist
+from zdynamo.redis.commands.entry import Arguments, Entry, Result, State, string_in, type_name, with_value
+from zdynamo.redis.commands.expiry import TIME_OPTIONS, TimeFormat, persist
 from zdynamo.redis.commands.floats import add_floats, parse_float
 from zdynamo.redis.commands.integers import INTEGER_MIN, add_integers, parse_integer
 from zdynamo.redis.replies import OK, SYNTAX_ERROR, CommandError, arity_error
@@ -23,10 +23,10 @@ class Options(Struct):
     time: bytes = b""
     returns_old: bool = False
 
-    def time_ms(self, command: bytes, now_ms: int) -> int:
-        """Return the Unix time of the expiry, or 0 if no time was given. Raises: CommandError."""
+    def expire(self, entry: Entry, command: bytes, now_ms: int) -> Entry:
+        """Return the entry with the given time, or unchanged if there is none. Raises: CommandError."""
         time_format = TIME_OPTIONS.get(self.expiry)
-        return time_format.parse(self.time, command, now_ms, must_be_positive=True) if time_format else 0
+        return _expire(time_format, entry, self.time, command, now_ms) if time_format else entry
 
 
 def parse_options(words: Arguments, allowed: Container[bytes] = _SET_OPTIONS) -> Options:
@@ -68,7 +68,7 @@ def getex(state: State, arguments: Arguments, now_ms: int) -> Result:
         return state, value
     if options.expiry == b"persist":
         return persist(state, arguments, now_ms)[0], value
-    return expiring_at(state, options.time_ms(arguments[0], now_ms)), value
+    return options.expire(state, arguments[0], now_ms), value
 
 
 def strlen(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -80,13 +80,11 @@ def set_(state: State, arguments: Arguments, now_ms: int) -> Result:
     if len(arguments) == 3:
         return entry, OK
     options = parse_options(arguments[3:])
-    time_ms = options.time_ms(arguments[0], now_ms)
+    entry = options.expire(entry, arguments[0], now_ms)
     old = string_in(state) if options.returns_old else None
     if options.condition == (b"xx" if state is None else b"nx"):
         return state, old
-    if state is not None and options.expiry == b"keepttl":
-        time_ms = state.expires_ms
-    return expiring_at(entry, time_ms) if time_ms else entry, old if options.returns_old else OK
+    return with_value(state, entry.value) if options.expiry == b"keepttl" else entry, old if options.returns_old else OK
 
 
 def setnx(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -94,8 +92,7 @@ def setnx(state: State, arguments: Arguments, now_ms: int) -> Result:
 
 
 def setex(time_format: TimeFormat, state: State, arguments: Arguments, now_ms: int) -> Result:
-    time_ms = time_format.parse(arguments[2], arguments[0], now_ms, must_be_positive=True)
-    return expiring_at(Entry(arguments[3]), time_ms), OK
+    return _expire(time_format, Entry(arguments[3]), arguments[2], arguments[0], now_ms), OK
 
 
 def getset(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -138,12 +135,16 @@ def incrbyfloat(state: State, arguments: Arguments, now_ms: int) -> Result:
     return _edited(state, total), total
 
 
+def _expire(time_format: TimeFormat, entry: Entry, time: bytes, command: bytes, now_ms: int) -> Entry:
+    return time_format.expire(entry, time_format.parse(time, command, now_ms, must_be_positive=True), now_ms)
+
+
 def _add(state: State, increment: int) -> Result:
     """Add to a counter. As with the Python client's `increment`, a new counter is an int and text remains text."""
     if state is None:
         return Entry(increment), increment
     total = add_integers(parse_integer(string_in(state) or b""), increment)
-    return Entry(total, state.expires_ms) if isinstance(state.value, int) else _edited(state, b"%d" % total), total
+    return with_value(state, total) if isinstance(state.value, int) else _edited(state, b"%d" % total), total
 
 
 def _edited(state: State, value: bytes) -> Entry:
@@ -151,4 +152,4 @@ def _edited(state: State, value: bytes) -> Entry:
     if state is None:
         return Entry(value)
     keeps_type = state.content_type and state.packed is None and is_utf8(value)
-    return Entry(value, state.expires_ms, state.content_type if keeps_type else "")
+    return with_value(state, value, state.content_type if keeps_type else "")

@@ -19,7 +19,7 @@ from msgspec import Struct
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateway.redis_metrics import Metrics
-from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
+from zdynamo.protocol.client import ConditionFailed, Found, Get, Mutate, Mutated, WrongType
 from zdynamo.redis.commands import Operation, State, Workspace
 from zdynamo.redis.commands.expiry import uses_clock
 from zdynamo.redis.database.clock import ClusterClock
@@ -38,7 +38,6 @@ JOB_OPERATIONS_MAX = 16  # A longer job is applied by `RunBatch`, which does not
 BACKOFF_MS_MAX = 100
 WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
 TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
-NO_TIME = "TRYAGAIN the command needs the time, but the gateway has reached no node with a confirmed clock"
 TOO_SLOW = "TRYAGAIN the script or MULTI block timed out, and wrote nothing: do less work in each script or block"
 
 RunBatch = Callable[[State, Sequence[Any], int], Awaitable[tuple[State, Sequence[Reply]]]]
@@ -87,8 +86,8 @@ class Context(Struct):
 class KeyQueue:
     """Serves one key until its queue is empty.
 
-    Jobs are ordered by deadline, and each step ends by the deadline of the first, so waiting jobs need no timers. Only
-    the wait for the cluster's time has a separate limit. The steps form a generator, which costs less than a task.
+    Jobs are ordered by deadline, and each step ends by the deadline of the first, so waiting jobs need no timers. The
+    steps form a generator, which costs less than a task.
     """
 
     __slots__ = ("_batch", "_conflicts", "_context", "_has_sent", "_latency_ms", "_steps", "_target", "_task", "jobs")
@@ -167,11 +166,14 @@ class KeyQueue:
     def _attempt(self) -> Steps:
         """Try to execute the batch. Jobs that remain unfinished return to the queue."""
         context, batch = self._context, self._batch
-        if not context.clock.is_current() and (timed := [job for job in batch if _must_await_time(job)]):
-            return (yield from self._await_time(timed))
+        if timed := [job for job in batch if _must_await_time(job)]:
+            task = yield context.clock.confirm(batch[0].due_ms - monotonic.now_ms())
+            if isinstance(failure := task.exception(), CommandError):
+                return _fail(timed, failure)
         if any([job.writes for job in batch]):  # noqa: C419 - faster
             now_ms = context.clock.now_ms()
             if not self._conflicts and (delay_ms := context.hot_keys.delay_ms(self._hash(), now_ms)):
+                context.clock.measure()  # The quiet windows of all gateways must coincide.
                 yield delay_ms
                 return
             is_plain = all([job.condition is None and not job.is_slow for job in batch])  # noqa: C419 - faster
@@ -183,22 +185,10 @@ class KeyQueue:
                     return _fail_writes(batch, outcome)
         yield from self._read_and_write()
 
-    def _await_time(self, timed: list[Job]) -> Steps:
-        """Wait for the cluster's time, and extend each deadline by its job's wait. Without a time, `timed` fail."""
-        began_at_ms = monotonic.now_ms()
-        yield self._context.clock.confirm()
-        if not self._context.clock.is_confirmed():
-            for job in timed:
-                job.finish(CommandError(NO_TIME))
-            return
-        now_ms = monotonic.now_ms()
-        for job in (*self._batch, *self.jobs):
-            job.due_ms = min(job.due_ms + now_ms - began_at_ms, now_ms + self._context.timeout_ms)
-
     def _read_and_write(self) -> Steps:
         outcome = yield self._target.read()
         current, state = self._target.condition_in(outcome), state_in(outcome)
-        now_ms = time_for(state, self._context.clock)
+        now_ms = time_for(outcome, self._context.clock)
         workspace = Workspace(state, now_ms)
         jobs = _finish_reads(self._batch, workspace, current)
         if not jobs:
@@ -210,14 +200,14 @@ class KeyQueue:
             try:
                 after, replies = _result_of(task)
             except CommandError as failure:
-                return _fail_slow_jobs(jobs, failure)
+                return _fail([job for job in jobs if job.is_slow], failure)
         else:
             jobs, replies = _apply_quick_jobs(jobs, workspace)
             after = workspace.result()
         if after is not state:
             if self._is_overdue(jobs[0], monotonic.now_ms()):  # The job fails when it returns to the queue.
                 return
-            outcome = yield from self._write(self._target.write(after, *current))
+            outcome = yield from self._write(self._target.write(after, *current, state))
             if isinstance(outcome, ConditionFailed):
                 return (yield from self._back_off())
             if not isinstance(outcome, Mutated):
@@ -254,11 +244,14 @@ class KeyQueue:
         return hash((self._target.bucket, self._target.key))
 
 
-def time_for(state: State, clock: ClusterClock) -> int:
-    """Return the Unix time at which to apply operations to a state that was just read."""
+def time_for(outcome: Outcome, clock: ClusterClock) -> int:
+    """Return the Unix time at which to apply operations to the state that a read has just found.
+
+    Only nodes expire a key, so that all gateways agree. A lease keeps its remaining time after a step of the clocks.
+    """
     now_ms = clock.now_ms()
-    if state is not None and state.expires_ms:  # Only nodes expire a key, so that all gateways agree.
-        now_ms = min(now_ms, state.expires_ms - 1)
+    if type(outcome) is Found and (expires_ms := outcome.siblings[0].expires_ms):
+        now_ms = min(now_ms, expires_ms - max(1, outcome.lease_left_ms))
     return now_ms
 
 
@@ -321,10 +314,9 @@ def _finish(jobs: list[Job], replies: Sequence[Reply]) -> None:
         start = end
 
 
-def _fail_slow_jobs(jobs: list[Job], failure: CommandError) -> None:
+def _fail(jobs: list[Job], failure: CommandError) -> None:
     for job in jobs:
-        if job.is_slow:
-            job.finish(failure)
+        job.finish(failure)
 
 
 def _fail_writes(jobs: list[Job], outcome: Outcome) -> None:

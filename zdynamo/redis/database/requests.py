@@ -7,13 +7,16 @@ from msgspec import Struct
 from zdynamo.client.api.validation import BY_BUCKET, UNSENT
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.connection import ANONYMOUS
-from zdynamo.protocol.client import ANY_VERSION, Absent, Found, Get, Mutate
+from zdynamo.protocol.client import ANY_VERSION, KEEP_TTL, Absent, Found, Get, Mutate
 from zdynamo.protocol.linearizable import version_in
 from zdynamo.redis.commands import DELETED, State
 from zdynamo.redis.database.failures import error_in, read_failure_of, unusable_bucket
 from zdynamo.redis.values import entry_of, stored_form
 
 NO_EXPIRY = 0  # As in Redis, a key expires only if a command says so. The bucket's default TTL does not apply.
+# A string that is created conditionally, with a duration of at most this, is taken for a lock, and gets a lease. A
+# longer duration gets none, because a restart of a node can prolong a lease by its duration.
+LOCK_MS_MAX = 3_600_000
 
 
 class Condition(NamedTuple):
@@ -33,20 +36,26 @@ class Target(Struct, frozen=True):
     def read(self) -> Get:
         return Get(UNSENT, "", 0, self.bucket, self.key, token=self.token or ANONYMOUS)
 
-    def write(self, state: State, version: int, revision: int = ANY_VERSION) -> Mutate:
+    def write(self, state: State, version: int, revision: int = ANY_VERSION, old: State = None) -> Mutate:
         """Build the request that stores a state if the key has this version and revision, each maybe `ANY_VERSION`.
 
         Deleting an absent key would not abort a WATCH. Unless the key exists, `DELETED` is stored as an expired value.
+        `old` is the state of that revision. If its expiry is unchanged, the node keeps it, together with any lease.
         """
         token = self.token or ANONYMOUS
         if state is None or (version > 0 and state == DELETED):
             return Mutate(UNSENT, "", 0, self.bucket, self.key, "delete", 0, version, token=token, revision=revision)
         content_type, value = stored_form(state)
-        expires_ms = state.expires_ms
-        ttl_ms = BY_BUCKET if expires_ms else NO_EXPIRY  # Nodes refuse a TTL together with an expiry time.
+        if state.ttl_ms or not state.expires_ms:
+            ttl_ms, expires_ms = state.ttl_ms, 0
+        elif old and old.expires_ms == state.expires_ms:
+            ttl_ms, expires_ms = KEEP_TTL, 0
+        else:
+            ttl_ms, expires_ms = BY_BUCKET, state.expires_ms  # Nodes refuse a TTL together with an expiry time.
         return Mutate(
             UNSENT, "", 0, self.bucket, self.key, "put", 0, version, value, content_type, 0, ttl_ms, expires_ms,
             token=token, revision=revision,
+            is_lock=version != ANY_VERSION and 0 < ttl_ms <= LOCK_MS_MAX and type(state.value) is bytes,
         )  # fmt: skip
 
     def increment(self, by: int) -> Mutate:

@@ -12,12 +12,12 @@ from msgspec import Struct
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.protocol.client import ConditionFailed, Mutated
 from zdynamo.redis.commands import Operation, apply
+from zdynamo.redis.commands.expiry import uses_clock
 from zdynamo.redis.database.failures import check_write_right, error_in, failure_of, report_bug
 from zdynamo.redis.database.key_queue import Context, time_for
 from zdynamo.redis.database.native import INCREMENTS, NativeWrite, native_write
 from zdynamo.redis.database.requests import Target, state_in
 from zdynamo.redis.replies import CommandError, Reply
-from zdynamo.system.monotonic import now_ms
 
 OnResult = Callable[["Reply | CommandError"], None]
 
@@ -35,14 +35,12 @@ class Single(Struct):
     def start(self) -> bool:
         """Send the request, or return False if the operation must use the key's queue. Raises: CommandError."""
         context, target = self.context, self.target
-        clock = context.clock
-        clock.refresh(now_ms())
-        if target in context.queues or not clock.is_current():
+        if target in context.queues or uses_clock(self.operation.arguments):
             return False
         if self.operation.writes:
             if self.operation.arguments[0].lower() in INCREMENTS:  # A native increment can fail and need the queue.
                 return False
-            time_ms = clock.now_ms()
+            time_ms = context.clock.now_ms()
             native = self.native = native_write(target, (self.operation,), time_ms)
             if native is None or context.hot_keys.delay_ms(hash((target.bucket, target.key)), time_ms):
                 return False
@@ -60,8 +58,7 @@ class Single(Struct):
         try:
             if self.native is None:
                 target.version_in(outcome)
-                state = state_in(outcome)
-                result = apply(self.operation, state, time_for(state, context.clock))[1]
+                result = apply(self.operation, state_in(outcome), time_for(outcome, context.clock))[1]
             else:
                 result = self._result_of_write(self.native, outcome)
         except CommandError as failure:

@@ -49,7 +49,7 @@ def unsupported_commands(calls: Mapping[str, int]) -> dict[str, int]:
 
 async def check_keys(source: Source) -> AsyncIterator[CheckedKey]:
     """Read every key as an import does. Raises: SourceError."""
-    reader = Reader(source.connection, monotonic.now_ms)  # Expiry times are not used.
+    reader = Reader(source.connection, monotonic.now_ms)
     writes = Writes(bucket_of(0), topology=None)
     async for page in source.scan():
         async for readings in reader.read(page):

@@ -12,7 +12,6 @@ from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.protocol.client import Mutate, Mutated
-from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.migration.backlog import Backlog
 from zdynamo.redis.migration.reader import Reader, Reading, Skipped
 from zdynamo.redis.migration.source import PAGE_KEYS, Source
@@ -35,15 +34,13 @@ class Copier:
     `scan` and `follow` raise SourceError, BacklogFull and RequestError. They yield after each step.
     """
 
-    def __init__(
-        self, source: Source, client: LoopClient, clock: ClusterClock, writes: Writes, on_skipped: OnSkipped
-    ) -> None:
+    def __init__(self, source: Source, client: LoopClient, writes: Writes, on_skipped: OnSkipped) -> None:
         self.scanned = self.written = self.deleted = self.skipped = 0
         self.backlog = Backlog()
-        self._source, self._client, self._clock, self._writes = source, client, clock, writes
+        self._source, self._client, self._writes = source, client, writes
         self._on_skipped = on_skipped
         self._sender = BulkSender(client._now_ms, client._deadline_ms)
-        self._reader = Reader(source.connection, clock.now_ms)
+        self._reader = Reader(source.connection, monotonic.now_ms)
         self._batches: deque[asyncio.Task[None]] = deque()
         self._skipped_keys: set[bytes] = set()
         self._is_scanned = False
@@ -103,12 +100,11 @@ class Copier:
         return True
 
     async def _copy(self, scanned: list[bytes], changed: list[bytes]) -> None:
-        await self._clock.confirm()
         may_exist = set(changed)
         async for readings in self._reader.read(scanned + changed):
-            writes = [write for reading in readings if (write := self._write_for(reading, may_exist))]
             while len(self._batches) >= BATCHES_MAX:
                 await self._batches.popleft()
+            writes = [write for reading in readings if (write := self._write_for(reading, may_exist))]
             self._batches.append(asyncio.create_task(self._write([key for key, _ in readings], writes)))
 
     def _write_for(self, reading: Reading, may_exist: Set[bytes]) -> Mutate | None:

@@ -7,12 +7,13 @@ from zdynamo.client.engine.flow.limits import Limits
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.errors import Refused
 from zdynamo.keyspace import DEFAULT_BUCKET
-from zdynamo.protocol.client import ANY_VERSION, Mutate, Topology
+from zdynamo.protocol.client import ANY_VERSION, TTL_MS_MAX, Mutate, Topology
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX
 from zdynamo.redis.commands import State
 from zdynamo.redis.database.buckets import BUCKETS
 from zdynamo.redis.database.requests import Target
 from zdynamo.redis.migration.reader import Skipped
+from zdynamo.system import monotonic
 
 
 class Writes:
@@ -24,9 +25,14 @@ class Writes:
         self._limits.learn(topology)
 
     def build(self, key: bytes, state: State | Skipped) -> Mutate | Skipped:
-        """Return the request that overwrites or deletes a key, or the reason why the cluster cannot store it."""
+        """Return the request that overwrites or deletes a key, or the reason why the cluster cannot store it.
+
+        The state's expiry time is monotonic. The request has the remaining duration, so send it promptly.
+        """
         if isinstance(state, Skipped):
             return state
+        if state and state.expires_ms:
+            state = replace(state, ttl_ms=max(1, min(state.expires_ms - monotonic.now_ms(), TTL_MS_MAX)))
         write = replace(Target(b"", self._bucket, key).write(state, ANY_VERSION), token=b"")  # The client's token.
         violation = self._limits.violation(write, len(write.value)) if key else "the empty key is not supported"
         return Skipped(violation) if violation else write
