@@ -11,6 +11,7 @@ from support.deadlines import SETUP_MS
 from support.garbage import without_cycle_collection
 from support.ipc_cluster import ipc_cluster
 
+from zdynamo import DELETE
 from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value, encode_value
 from zdynamo.errors import Malformed
 from zdynamo.redis.commands import Entry, SortedSet, apply, plan
@@ -131,6 +132,32 @@ def test_python_and_the_command_line_read_every_type(cluster, db, key):
 
     assert db.get(key, bucket="redis0").value == in_python
     assert json.loads(printed)["value"] == in_json
+
+
+@pytest.mark.parametrize(
+    ("key", "function"),
+    [
+        ("zset", lambda scores: scores),
+        ("set", sorted),
+        ("hash", lambda fields: fields | {b"text": "value"}),
+        ("hash", lambda fields: {}),
+        ("hash", list),
+        ("list", lambda items: [*items, 1]),
+    ],
+)
+def test_an_update_never_turns_a_collection_into_another_type(db, key, function):
+    with pytest.raises(TypeError, match="would turn a Redis"):
+        db.update(key, function, bucket="redis0")
+
+    assert db.get(key, bucket="redis0").value == WRITTEN[key][1]
+
+
+@pytest.mark.parametrize(("bucket", "item"), [("redis0", b"bytes"), ("copy", "text")])
+def test_an_update_changes_and_deletes_a_list(db, bucket, item):
+    db.put("updated", [b"a"], bucket=bucket)
+
+    assert db.update("updated", lambda items: [*items, item], bucket=bucket) == [b"a", item]
+    assert db.update("updated", lambda _: DELETE, bucket=bucket) is None
 
 
 def test_http_converts_collections_to_json_on_request(cluster, db):

@@ -21,13 +21,13 @@ from zdynamo.client.api.resolvers import BucketResolver, siblings_found
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import MSGPACK as MSGPACK
+from zdynamo.protocol.client import REDIS_SET as REDIS_SET
 from zdynamo.protocol.client import REDIS_SORTED_SET as REDIS_SORTED_SET
 from zdynamo.protocol.client import TEXT as TEXT
 from zdynamo.protocol.client import Absent, Found, SiblingValue
 from zdynamo.protocol.linearizable import version_in
 
 OCTETS = ""
-REDIS_SET = "application/x-redis-set"  # A sorted MessagePack array of bytes. Only the Redis gateway writes sets.
 
 BIGGER = "an int exceeds 64 bits"
 NESTED_MAX = 100  # Maximum nesting depth of lists and dicts, so that every reader can decode and display a value.
@@ -174,6 +174,15 @@ def decode_value(content_type: str, stored: bytes) -> Any:
     except UNREADABLE as error:
         raise Malformed(f"the stored value is not {content_type}: {_reason(error)}") from None
     return stored
+
+
+def redis_type_of(content_type: str, value: Any) -> str:
+    """Return the Redis collection that a decoded value is, or "" if Redis clients read it as a string."""
+    if content_type in (REDIS_SET, REDIS_SORTED_SET) and value:
+        return "set" if content_type == REDIS_SET else "sorted set"
+    if type(value) is list and set(map(type, value)) == {bytes}:
+        return "list"
+    return "hash" if type(value) is dict and {*map(type, value), *map(type, value.values())} == {bytes} else ""
 
 
 def _unpack(packed: bytes) -> Any:

@@ -1,14 +1,24 @@
 """The mapping between stored values and the data types of Redis."""
 
+from collections.abc import Callable
+from typing import Any
+
 import msgspec
 
 from zdynamo.admin.json_values import json_text
-from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value
+from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value, redis_type_of
 from zdynamo.errors import Malformed
 from zdynamo.redis.commands import Entry, SortedSet
+from zdynamo.redis.commands.drafts import Collection
 
 _pack = msgspec.msgpack.encode
 _PACKED_TYPES = {MSGPACK, REDIS_SET, REDIS_SORTED_SET}
+_COLLECTIONS: dict[str, Callable[[Any], Collection]] = {
+    "hash": dict,
+    "list": tuple,
+    "set": frozenset,
+    "sorted set": lambda scores: SortedSet(scores.items()),
+}
 
 
 def entry_of(content_type: str, data: bytes, expires_ms: int) -> Entry:
@@ -19,14 +29,8 @@ def entry_of(content_type: str, data: bytes, expires_ms: int) -> Entry:
         value = decode_value(content_type, data)
         if type(value) is int:
             return Entry(value, expires_ms)
-        if content_type == REDIS_SORTED_SET and value:
-            return Entry(SortedSet(value.items()), expires_ms)
-        if type(value) is set and value:
-            return Entry(frozenset(value), expires_ms)
-        if type(value) is list and set(map(type, value)) == {bytes}:
-            return Entry(tuple(value), expires_ms)
-        if type(value) is dict and {*map(type, value), *map(type, value.values())} == {bytes}:
-            return Entry(value, expires_ms)
+        if name := redis_type_of(content_type, value):
+            return Entry(_COLLECTIONS[name](value), expires_ms)
         text = value if type(value) is bytes else json_text(value).encode()
     except (Malformed, RecursionError):
         text = data

@@ -1,6 +1,6 @@
 """Recognizes the batches that one native write can execute, without a read and without conflicts.
 
-APPEND is not among them, because a native append would also extend the stored form of a set.
+APPEND is not among them, because a native append on a 0.12 node would also extend the stored form of a set.
 """
 
 from collections.abc import Callable, Sequence
