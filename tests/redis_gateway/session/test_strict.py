@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 from support.redis_database import TIMEOUT_MS, Relay
 from support.redis_gateway import code_of, request
-from support.redis_peers import Peer, in_event_loop, unbound_server
+from support.redis_peers import Peer, in_event_loop, unbound_server, until
 
 from zdynamo.protocol.client import Get, Mutate, OutcomeUnknown
 from zdynamo.redis.replies import OK, QUEUED, Error
@@ -145,6 +145,35 @@ async def test_one_key_that_always_changes_cannot_make_a_read_fail(relay, db):
 
     assert (a, c) == (b"0", b"0") and b != b"0"
     assert Counter(each.key for each in relay.received if isinstance(each, Get)) == {b"a": 4, b"b": 3, b"c": 4}
+
+
+@pytest.mark.slow
+@in_event_loop
+async def test_the_writes_of_the_same_gateway_cannot_make_a_read_fail(cluster):
+    async with unbound_server(cluster) as server:
+        reader, writers = Peer(server), [Peer(server) for _ in range(4)]
+        for writer, key in zip(writers, "xxyy", strict=True):
+            writer.send(*[f"INCR busy-{key}", "ECHO x"] * 20_000)
+
+        reader.send("MGET busy-x busy-y")
+        (counts,) = await reader.replies()
+
+        assert all(int(count or 0) < 1_000 for count in counts)
+        await until(lambda: not server.gateway.write_delays_s)
+        for writer in writers:
+            writer.connection.connection_lost(None)
+        await until(lambda: len(server.connections) == 1)
+
+
+@in_event_loop
+async def test_a_repeated_read_delays_each_write_only_once(cluster):
+    async with unbound_server(cluster) as server:
+        peer = Peer(server)
+        server.gateway.write_delays_s[b"a"] = 0.001
+
+        peer.send("SET a 2")
+
+        assert (peer.pipeline.caller.running, await peer.replies()) == (0, [OK])
 
 
 @pytest.mark.slow

@@ -268,7 +268,7 @@ class Pipeline:
             operations = plan(arguments).operations
             operation, on_result = operations[0], partial(self._on_single_result, job)
             may_be_stale = operation.writes and (job.offset < self._stale_until or gateway.stalls.waited_ms())
-            if may_be_stale or len(operations) > 1:
+            if may_be_stale or len(operations) > 1 or operation.key in gateway.write_delays_s:
                 return False
             if not gateway.database.try_single(session.token, session.number, operation, on_result):
                 return False
@@ -321,6 +321,8 @@ class Pipeline:
                     return self._take(job, Barrier(lambda: step))
                 job.read, job.barrier = planned, Barrier(self._join_reads)
                 return
+            if fanout.writes and not job.task and (delay_s := self._gateway.write_delays_s.get(min(keys))):
+                return self._take(job, Barrier(partial(asyncio.sleep, delay_s, step)))  # The task is its only delay.
             if len(keys) > 1:
                 fanout = Snapshot(self.session, planned, retry_ms=0 if job.joined else settings.timeout_ms)
             self._key = keys.pop() if len(keys) == 1 and job is self._jobs[-1] else b""

@@ -1,4 +1,4 @@
-"""Reads several keys as they were at one moment, without locks.
+"""Reads several keys as they were at one moment.
 
 An *attempt* first *probes* each key for its version, and then runs the key's operations if the version is the same.
 If no key has changed, all had these values between the two rounds. A version never returns: writes and expiry change
@@ -6,8 +6,10 @@ it, and an absent key keeps the revision of its last value for longer than an at
 
 Keys that have changed are *hot*. The next attempt reads them between the two rounds of the others, as a smaller
 snapshot, which leaves them less time to change. A single hot key needs no probe, so it cannot make a read fail.
+Several hot keys can, so this process also delays its new writes to the keys for long enough that an attempt succeeds.
 """
 
+import asyncio
 from collections.abc import Iterator
 
 from zdynamo.redis.commands import Plan
@@ -17,6 +19,8 @@ from zdynamo.redis.session.fanout import Fanout, Group, Pending
 from zdynamo.redis.session.state import ABSENCE_MS, Session
 from zdynamo.system.monotonic import now_ms
 
+DELAY_ATTEMPTS = 3  # Writes are delayed for this many attempts. The first still meets the writes in progress.
+DELAY_MS_MAX = 250  # If attempts take longer, they can keep failing.
 CHANGING = Error(
     b"TRYAGAIN the keys kept changing while they were read: read fewer keys at a time, "
     b"or set redis.strict = false to read them without atomicity",
@@ -55,10 +59,18 @@ class Snapshot(Fanout):
                 return
             if now_ms() >= due_ms:
                 return self.fail(CHANGING)
+            self._delay_writes(groups, min(DELAY_ATTEMPTS * (1 + now_ms() - began_at_ms), DELAY_MS_MAX) / 1000)
             hot = hot | self._changed if 2 * len(hot | self._changed) <= len(groups) else set()
-            self._changed, self.reply_bytes = set(), earlier_bytes
+            self._changed.clear()
+            self.reply_bytes = earlier_bytes
         self._probed |= dict.fromkeys(groups)
         yield groups
+
+    def _delay_writes(self, groups: set[Group], delay_s: float) -> None:
+        delays_s = self._session.gateway.write_delays_s
+        for key in {self._operations[group[0]].key for group in groups} - delays_s.keys():
+            delays_s[key] = delay_s
+            asyncio.get_running_loop().call_later(delay_s, delays_s.pop, key)
 
     def _submit(self, group: Group, condition: Condition | None) -> Pending:
         if group in self._probed:

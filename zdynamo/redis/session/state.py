@@ -57,6 +57,7 @@ class Gateway:
         self.shedder = Shedder(log)
         self.buffers = BufferBudget()
         self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
+        self.write_delays_s: dict[bytes, float] = {}  # By key, while a read of several keys is repeated.
         self.connections_max = limit_connections(CONNECTIONS_MAX)
         self.client_ids = itertools.count(1)
         self.started_at_s = time.monotonic()
