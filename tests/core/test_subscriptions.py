@@ -1,4 +1,4 @@
-"""A node's watch subscriptions: notifications, gaps, limits and lapses."""
+"""A node's watch subscriptions: notifications, gaps, limits and lapses, and the waiters for locks."""
 
 import pytest
 from msgspec.structs import replace
@@ -7,7 +7,14 @@ from support.owners import BUCKET, KEY, Owners
 
 from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
-from zdynamo.core.subscriptions import DIRTY_BYTES_MAX, DIRTY_KEYS_MAX, LAPSE_MS, RESPONSE_INTERVAL_MS, WAIT_MS_MAX
+from zdynamo.core.subscriptions import (
+    DIRTY_BYTES_MAX,
+    DIRTY_KEYS_MAX,
+    EARLY_INTERVAL_MS,
+    LAPSE_MS,
+    RESPONSE_INTERVAL_MS,
+    WAIT_MS_MAX,
+)
 from zdynamo.core.turn import Incoming, Turn
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
@@ -89,13 +96,39 @@ def test_a_notification_is_sent_in_the_turn_of_its_write(node):
     assert turn.end().to_clients[b"client"] == [Changes(POLL, 2, (b"k",), False, 1, WALL_MS)]
 
 
-def test_notifications_coalesce_after_a_response(node):
+def test_a_quiet_subscription_reports_each_change_immediately(node):
     subscribe(node)
 
-    node.submit(put())
+    for sequence in range(2, 50):
+        node.monotonic_ms += EARLY_INTERVAL_MS
+        node.submit(put(sequence))
+
+        assert [each.keys for each in changes_after(node, 0)] == [(b"k",)]
+        node.submit(poll(sequence=sequence))
+
+
+def test_notifications_coalesce_after_a_response_with_several_keys(node):
+    subscribe(node, b"", is_prefix=True)
+    node.submit(put(1, b"a"), put(2, b"b"))
+    assert notifications(node) == [((b"a", b"b"), False)]
+    node.submit(poll(b"", 2, is_prefix=True))
+
+    node.submit(put(3))
 
     assert changes_after(node, RESPONSE_INTERVAL_MS - 1) == []
     assert len(changes_after(node, 1)) == 1
+
+
+def test_quiet_subscriptions_share_their_early_responses_and_none_is_later_than_the_interval():
+    node = LoneNode(view(others="", layout="a", n=1), limits=NodeLimits(r=1, w=1))
+    node.submit(*(poll(watch=watch) for watch in range(100)))
+    assert len(changes_after(node, 0)) == 100
+    node.submit(*(poll(sequence=1, watch=watch) for watch in range(100)))
+
+    node.submit(put())
+
+    early = RESPONSE_INTERVAL_MS // EARLY_INTERVAL_MS
+    assert (len(changes_after(node, RESPONSE_INTERVAL_MS - 1)), len(changes_after(node, 1))) == (early, 100 - early)
 
 
 def test_a_change_between_two_polls_is_kept(node):
@@ -283,3 +316,87 @@ def test_a_subscription_reports_keys_again_after_a_gap(node, limit, value, monke
         node.submit(poll(b"", sequence, is_prefix=True))
 
     assert reported == [(0, True), (2, False)]
+
+
+class HeldLock:
+    """A lock that the nodes in `among` have stored."""
+
+    def __init__(self, among="abc", **limits):
+        self.owners = Owners(**limits)
+        self.take(among)
+
+    def take(self, among="abc"):
+        self.token = self.owners.run(self.owners.put("a", b"x", ttl_ms=60_000), among).version
+
+    def release(self):
+        self.owners.run(self.owners.mutate("a", "delete"), "abc")
+
+    def wait(self, ticket=1, at="a", wait_ms=250):
+        request = PollChanges(self.owners.next_id(), "", BUCKET, b"k", False, bytes(16), 0, UNSUBSCRIBE)
+        return self.owners.send(at, replace(request, holder=self.token, ticket=ticket, release_wait_ms=wait_ms))
+
+    def reported(self, *polls):
+        """Return the keys in the response to each poll, or None for a poll without a response."""
+        self.owners.advance(0, "abc")
+        return [response and response.keys for response in map(self.owners.response, polls)]
+
+
+@pytest.mark.parametrize("at", "ab")
+def test_each_release_is_reported_only_to_the_lowest_ticket(at):
+    lock = HeldLock()
+    polls = [lock.wait(ticket, at) for ticket in (7, 3, 9)]
+
+    lock.release()
+    assert lock.reported(*polls) == [None, (b"k",), None]
+    lock.take()
+    lock.release()
+
+    assert lock.reported(*polls) == [(b"k",), (b"k",), None]
+
+
+def test_a_renewal_wakes_no_waiter():
+    lock = HeldLock()
+    waiting = lock.wait()
+
+    lock.owners.run(lock.owners.mutate("a", "touch", ttl_ms=120_000), "abc")
+
+    assert lock.reported(waiting) == [None]
+
+
+def test_a_release_that_overtakes_a_poll_is_reported():
+    lock = HeldLock()
+
+    lock.release()
+
+    assert lock.reported(lock.wait()) == [(b"k",)]
+
+
+def test_a_node_that_has_missed_the_holder_does_not_report_the_previous_release():
+    lock = HeldLock()
+    lock.release()
+
+    lock.take(among="ab")
+
+    assert lock.reported(lock.wait(at="c")) == [()]
+
+
+@pytest.mark.parametrize(("wait_ms", "lapse_ms"), [(250, 250), (2**40, WAIT_MS_MAX)])
+def test_a_waiter_lapses_without_a_response_and_leaves_the_report_to_the_next(wait_ms, lapse_ms):
+    lock = HeldLock()
+    lapsed = lock.wait(1, wait_ms=wait_ms)
+    lock.owners.advance(lapse_ms, "a")
+    waiting = lock.wait(2)
+
+    lock.release()
+
+    assert lock.reported(lapsed, waiting) == [None, (b"k",)]
+    assert lock.owners.nodes["a"].replica.observer is None
+
+
+def test_waiters_leave_half_of_the_subscriptions_to_watches():
+    lock = HeldLock(watches_max=4)
+
+    assert lock.reported(lock.wait(), lock.wait(), lock.wait()) == [None, None, ()]
+    assert lock.reported(lock.owners.send("a", poll(bucket=BUCKET))) == [()]
+    lock.owners.advance(250, "a")
+    assert lock.reported(lock.wait()) == [None]

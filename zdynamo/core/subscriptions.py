@@ -3,11 +3,15 @@
 A *notification* only names a key, which the client then reads. Whenever a notification may have been lost, the
 subscription reports a *gap* instead, and the client compares all of its keys with the cluster.
 
+The waiter for a lock has a subscription that lasts for one poll. A release is reported to only one waiter, so its cost
+does not grow with their number. The report is a hint, which may be early or lost (`client/api/locking/fairness.py`).
+
 Subscriptions live in memory. Only a layout change or a recovered partition visits all of them.
 """
 
 from functools import cache, partial
 from heapq import heappop, heappush
+from operator import itemgetter
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
@@ -17,18 +21,20 @@ from zdynamo.core.records.register import register_in, stamp_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.timers import NEVER
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import BUCKET_BYTES_MAX, PREFIX_BYTES, group_partition, partition_of
+from zdynamo.keyspace import BUCKET_BYTES_MAX, PREFIX_BYTES, group_partition, partition_of, storage_key
 from zdynamo.protocol.client import UNSUBSCRIBE, Changes, Overloaded, PollChanges, Refused
 
 DIRTY_KEYS_MAX = 1_000  # Per subscription. A subscription that exceeds a limit drops its keys and reports a gap.
 DIRTY_BYTES_MAX = 32 * 2**20  # Per node.
 KEY_OVERHEAD_BYTES = 96  # The memory of a dirty key beyond its length.
 RESPONSE_INTERVAL_MS = 20  # Notifications coalesce for this long after a response.
+EARLY_INTERVAL_MS = 2  # Quiet subscriptions need not wait for that. All of them share one response per this interval.
 WAIT_MS_MAX = 20_000  # Bounds how long a subscription outlives its token.
 WAIT_STEPS = 5  # Waits end up to one step early, on a common grid, so that idle polls share turns and frames.
 LAPSE_MS = 30_000  # A subscription ends this long after its last response, unless a poll is waiting.
 RECOVERY_INTERVAL_MS = 250  # Recovered partitions are collected for this long before the subscriptions are visited.
 RETRY_AFTER_MS = 5_000  # Suggested to a client that exceeds `watches_max`.
+WAITERS_SHARE = 0.5  # Of `watches_max`. With more subscriptions, waiters use their timers and leave room for watches.
 
 SubscriptionId = tuple[bytes, bytes, bytes, bool]  # Watch ID, bucket, key or prefix, and whether it is a prefix.
 
@@ -36,7 +42,9 @@ SubscriptionId = tuple[bytes, bytes, bytes, bool]  # Watch ID, bucket, key or pr
 class Subscription:
     """The changes that one watch has yet to fetch from this node. Invariant: `dirty` is empty during a gap."""
 
-    __slots__ = ("answered_at_ms", "dirty", "due_ms", "has_gap", "id", "poll", "sequence", "steps_back")
+    __slots__ = (
+        "answered_at_ms", "dirty", "due_ms", "has_gap", "id", "is_quiet", "poll", "sequence", "steps_back", "waiter",
+    )  # fmt: skip
 
     def __init__(self, id: SubscriptionId) -> None:
         self.id = id
@@ -44,9 +52,11 @@ class Subscription:
         self.has_gap = True
         self.sequence = 0  # Of the last response.
         self.answered_at_ms = 0
+        self.is_quiet = True  # The last response had at most one key, so coalescing would save little.
         self.steps_back = 0  # Of the node's clock, as of the last response.
         self.poll: tuple[bytes, bytes] | None = None  # The connection and request ID of the waiting poll.
         self.due_ms = NEVER  # When to answer the waiting poll, or else to end the subscription.
+        self.waiter: tuple[int, Reply] | None = None  # A waiter's ticket and report. Its gap keeps `dirty` empty.
 
     def partition(self, placement: Placement) -> int | None:
         """Return the partition of all watched keys, or None if they may be in any."""
@@ -96,6 +106,8 @@ class Subscriptions(Service):
         self._dirty_bytes = 0
         self._due: dict[int, dict[Subscription, None]] = {}  # By due time.
         self._due_times: list[int] = []  # A heap of the keys of `_due`, which span at most `LAPSE_MS`.
+        self._early_at_ms = 0  # When the next early response may be sent.
+        self._reports: list[Effect] = []  # Responses to waiters, which the timer sends in the same turn.
         self._recovered: set[int] = set()  # Partitions whose gaps are yet to be reported.
         self._timer = context.timers.add(self._on_timer)
         self._recovery_timer = context.timers.add(self._report_recovered)
@@ -122,6 +134,8 @@ class Subscriptions(Service):
         if reason := _poll_error(poll, self._limits.key_bytes_max):
             self._counters["requests.refused"] += 1
             return [Reply(client, Refused(poll.request, reason))]
+        if poll.holder > 0 and self._add_waiter(client, poll):
+            return []
         subscription = self._by_id.get(id)
         if poll.wait_ms == UNSUBSCRIBE:
             if subscription:
@@ -151,6 +165,8 @@ class Subscriptions(Service):
         subscriptions = self._index.matching(storage_key[PREFIX_BYTES + 1 : key_at], key)
         if not subscriptions or _is_rewrite(before, after):
             return
+        if after.siblings and after.siblings[0].tombstone:
+            self._report_release(subscriptions)
         size = len(key) + KEY_OVERHEAD_BYTES
         for subscription in subscriptions:
             if subscription.has_gap or key in subscription.dirty:
@@ -167,6 +183,30 @@ class Subscriptions(Service):
         self._recovered.add(partition)
         self._recovery_timer.by(self._step.now_ms + RECOVERY_INTERVAL_MS)
 
+    def _add_waiter(self, client: bytes, poll: PollChanges) -> bool:
+        """Subscribe to a lock's release. Return False if there is no capacity, or this node has not seen the holder."""
+        bucket = poll.bucket.encode()
+        key = storage_key(bucket, poll.key, self._placement.partitions, self._placement.grouped)
+        record = self._replica.load(key).record
+        if stamp_of(record) < poll.holder or len(self._by_id) >= WAITERS_SHARE * self._limits.watches_max:
+            return False
+        id = (poll.request, bucket, poll.key, False)
+        subscription = self._by_id.get(id) or self._begin(id)
+        report = Changes(poll.request, 0, (poll.key,), False, self._placement.layout, self._clock.wall_ms)
+        subscription.waiter = poll.ticket, Reply(client, report, after=0)  # A put is ordered after the release anyway.
+        self._schedule(subscription, self._step.now_ms + min(poll.release_wait_ms, WAIT_MS_MAX))
+        if record.siblings[0].tombstone:  # The release has overtaken the poll.
+            self._report_release([subscription])
+        return True
+
+    def _report_release(self, subscriptions: list[Subscription]) -> None:
+        """Wake the waiter that has the lowest ticket, if there is any."""
+        if waiters := [(*each.waiter, each) for each in subscriptions if each.waiter]:
+            _, report, subscription = min(waiters, key=itemgetter(0))
+            self._reports.append(report)
+            self._end(subscription)
+            self._timer.by(self._step.now_ms)
+
     def _report_recovered(self) -> list[Effect]:
         recovered, self._recovered = self._recovered, set()
         for subscription in self._by_id.values():
@@ -177,7 +217,7 @@ class Subscriptions(Service):
 
     def _on_timer(self) -> list[Effect]:
         """Answer the polls that are due, and end the subscriptions that have lapsed. Replies follow the commit."""
-        effects: list[Effect] = []
+        effects, self._reports = self._reports, []
         while self._due_times and self._due_times[0] <= self._step.now_ms:
             for subscription in self._due.pop(heappop(self._due_times)):
                 subscription.due_ms = NEVER
@@ -201,6 +241,7 @@ class Subscriptions(Service):
         subscription.poll = None
         subscription.has_gap = False
         subscription.answered_at_ms = self._step.now_ms
+        subscription.is_quiet = len(keys) <= 1
         subscription.sequence += 1
         self._schedule(subscription, self._step.now_ms + LAPSE_MS)
         changes = Changes(request, subscription.sequence, keys, has_gap, self._placement.layout, self._clock.wall_ms)
@@ -232,7 +273,11 @@ class Subscriptions(Service):
 
     def _answer_soon(self, subscription: Subscription) -> None:
         due_ms = max(self._step.now_ms, subscription.answered_at_ms + RESPONSE_INTERVAL_MS)
-        if subscription.poll and due_ms < subscription.due_ms:
+        early_ms = max(self._step.now_ms, self._early_at_ms)
+        if subscription.poll and subscription.is_quiet and early_ms < min(due_ms, subscription.due_ms):
+            self._early_at_ms = early_ms + EARLY_INTERVAL_MS
+            self._schedule(subscription, early_ms)
+        elif subscription.poll and due_ms < subscription.due_ms:
             self._schedule(subscription, due_ms)
 
     def _schedule(self, subscription: Subscription, due_ms: int) -> None:

@@ -32,6 +32,16 @@ def test_a_check_is_due_soon_after_a_turn_of_250_ms_and_ten_round_trips(round_tr
     assert turns.is_check_due(LOCK, now_ms=1_000 + held_ms + idle_ms) == is_due
 
 
+def test_a_lock_is_contended_only_for_the_queue_in_which_its_latest_turn_has_waited():
+    turns = Turns()
+
+    turns.begin(LOCK, sent_at_ms=0, now_ms=0, waited_in="writer")
+    assert [turns.is_contended(LOCK, queue_id) for queue_id in ("writer", "reader")] == [True, False]
+    turns.begin(LOCK, sent_at_ms=0, now_ms=0)
+
+    assert not turns.is_contended(LOCK, "writer")
+
+
 def test_the_least_recently_acquired_lock_is_forgotten_at_the_limit(monkeypatch):
     monkeypatch.setattr("zdynamo.client.api.locking.turns.LOCKS_MAX", 2)
     turns = Turns()
