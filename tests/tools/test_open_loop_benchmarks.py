@@ -78,7 +78,7 @@ def test_the_section_omits_a_baseline_and_names_an_aborted_situation():
 
 
 def test_an_unknown_baseline_is_a_usage_error():
-    with pytest.raises(WrongUsage, match="pass a release, a git commit, or a checkout"):
+    with pytest.raises(WrongUsage, match=r"pass a release \(.*\), a git commit, or a checkout"):
         targets.find_interpreters(["no-such-commit"])
 
 

@@ -80,6 +80,14 @@ def cpu_seconds(process: psutil.Process) -> float:
     return float(times.user + times.system)
 
 
+def descendant_clocks() -> list[int]:
+    """Return the CPU clocks of this process's descendants, for `time.clock_gettime`.
+
+    These are the IDs of Linux's clock_getcpuclockid(3). The times in /proc have a resolution of only 10 ms.
+    """
+    return [~each.pid << 3 | 2 for each in psutil.Process().children(recursive=True)]
+
+
 def cores_used(before: Sample, after: Sample) -> float:
     """Return the average number of cores used between two samples."""
     return (after.cpu_s - before.cpu_s) / max(0.001, after.at_s - before.at_s)

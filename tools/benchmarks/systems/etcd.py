@@ -74,8 +74,8 @@ class EtcdSystem:
         self._grpc = Generator(partial(Etcd, self._leader), PUTS, GETS)
         self._grpc.fill()
         self._serializable = Generator(partial(Etcd, self._leader), PUTS, SERIALIZABLE_GETS)
-        puts = [request_of("POST", "/v3/kv/put", _json_of(key=name.encode(), value=VALUE)) for name in NAMES]
-        gets = [request_of("POST", "/v3/kv/range", _json_of(key=name.encode())) for name in NAMES]
+        puts = [request_of("POST", "/v3/kv/put", json_of(key=name.encode(), value=VALUE)) for name in NAMES]
+        gets = [request_of("POST", "/v3/kv/range", json_of(key=name.encode())) for name in NAMES]
         self._http = Generator(partial(Http, self._leader), puts, gets)
         self._runner = asyncio.Runner()  # The gRPC library supports only one event loop per process.
 
@@ -120,10 +120,10 @@ def require_supported_etcd(program: str) -> None:
 
 
 def read_back(port: int, name: str) -> bytes:
-    return b64decode(json.loads(_fetch(HOST, port, "v3/kv/range", _json_of(key=name.encode())))["kvs"][0]["value"])
+    return b64decode(json.loads(_fetch(HOST, port, "v3/kv/range", json_of(key=name.encode())))["kvs"][0]["value"])
 
 
-def _json_of(**fields: bytes) -> bytes:
+def json_of(**fields: bytes) -> bytes:
     return json.dumps({name: b64encode(value).decode() for name, value in fields.items()}).encode()
 
 
@@ -156,10 +156,17 @@ def followers_and_leader(ports: Iterable[int]) -> list[int]:
 @contextmanager
 def etcd(program: str) -> Iterator[EtcdSystem]:
     """Start and fill an etcd cluster. Raises: ClusterFailed, SystemFailed."""
+    with running_members(program) as members:
+        yield EtcdSystem(members)
+
+
+@contextmanager
+def running_members(program: str) -> Iterator[dict[int, Server]]:
+    """Start an etcd cluster, and yield its members by client port. Raises: ClusterFailed, SystemFailed."""
     ports = free_node_ports()
     commands = member_commands(program, [(HOST, port) for port in ports])
     with running(commands, partial(are_healthy, ports)) as servers:
-        yield EtcdSystem(dict(zip(ports, servers, strict=True)))
+        yield dict(zip(ports, servers, strict=True))
 
 
 def member_commands(program: str, addresses: Sequence[tuple[str, int]]) -> list[list[str]]:

@@ -109,7 +109,7 @@ def _query(port: int, line: str) -> bytes:
 
 
 class RedisSystem:
-    """Implements `System`. Python clients are compared with redis-py, which a baseline cannot import."""
+    """Implements `System`. Python clients are compared with redis-py."""
 
     def __init__(self, port: int, pids: list[int]) -> None:
         """Write every key once. Raises: SystemFailed."""
@@ -185,10 +185,17 @@ def _is_replicating(port: int) -> bool:
 @contextmanager
 def redis(program: str, *, fsync: bool = False) -> Iterator[RedisSystem]:
     """Start and fill a primary with two replicas, in memory unless `fsync`. Raises: ClusterFailed, SystemFailed."""
+    with running_replicas(program, fsync=fsync) as (port, pids):
+        yield RedisSystem(port, pids)
+
+
+@contextmanager
+def running_replicas(program: str, *, fsync: bool) -> Iterator[tuple[int, list[int]]]:
+    """Start a primary with two replicas, and yield its port and their PIDs. Raises: ClusterFailed, SystemFailed."""
     primary, *replicas = free_node_ports()
     log = ["--appendonly", "yes", "--appendfsync", "always"] if fsync else ["--appendonly", "no"]
     base = [program, "--bind", HOST, "--save", "", *log, "--repl-diskless-sync-delay", "0", "--port"]
     follow = ["--replicaof", HOST, str(primary)]
     lines = [[*base, str(primary)], *([*base, str(port), *follow] for port in replicas)]
     with running(lines, lambda: all(map(_is_replicating, replicas))) as servers:
-        yield RedisSystem(primary, [server.process.pid for server in servers])
+        yield primary, [server.process.pid for server in servers]

@@ -7,10 +7,8 @@ where Debian installs it. With --baseline, it also divides the CPU time of each 
     tools/bench.py page-cost --baseline 0.8
 """
 
-import os
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -23,7 +21,7 @@ from msgspec import Struct
 from peers import Baseline, find_python
 
 from benchmarks.redis_gateway.servers import RedisServer, find_program
-from benchmarks.systems.remote import TOOLS
+from benchmarks.systems.remote import module_command
 from benchmarks.systems.system import SystemFailed, version_of
 from benchmarks.web.stores import POSTGRES, REDIS, ZDYNAMO
 from zdynamo.console import note
@@ -102,10 +100,8 @@ def _find_stores(options: Options) -> Iterator[Store]:
 
 
 def _start(stack: ExitStack, store: Store, pages: int) -> subprocess.Popen[str]:
-    paths = [str(TOOLS), sysconfig.get_path("purelib")]  # A baseline uses the frameworks of this environment.
     worker = subprocess.Popen(
-        [store.python, "-P", "-m", "benchmarks.web.worker", store.kind, store.program, str(pages)],
-        env=os.environ | {"PYTHONPATH": os.pathsep.join(paths)},
+        [*module_command(store.python, "benchmarks.web.worker"), store.kind, store.program, str(pages)],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,

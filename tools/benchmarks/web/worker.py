@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from statistics import median
 
-import psutil
 from django.conf import settings
+from harness.resources import descendant_clocks
 
 from benchmarks.systems.system import SystemFailed
 from benchmarks.web.calls import Response, call_asgi, call_wsgi
@@ -31,8 +31,7 @@ class CpuClock:
 
     def __init__(self, idle_seconds: float) -> None:
         time.sleep(idle_seconds / 2)  # The servers finish the work of the setup.
-        # The clock IDs of Linux's clock_getcpuclockid(3). The times in /proc have a resolution of only 10 ms.
-        self._clocks = [~each.pid << 3 | 2 for each in psutil.Process().children(recursive=True)]
+        self._clocks = descendant_clocks()
         self._idle_cores = 0.0
         before = self.seconds()
         time.sleep(idle_seconds)
