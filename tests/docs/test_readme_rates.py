@@ -45,6 +45,13 @@ def frozen_server_figures():
         yield f"p99.9 with a frozen server, {system}", rows[system].p999_ms
 
 
+def slowest_page_ms(store, run):
+    """Omit Redis's planned restart, which its FAILOVER command may shorten."""
+    if store == "zdynamo":
+        return run.total.max_ms
+    return max(figures.max_ms for fault, figures in run.by_fault.items() if fault != web_sessions.PLANNED)
+
+
 def web_figures():
     runs = {store: saved_result("web").runs[setup] for store, setup in WEB_SETUPS.items()}
     cores = {store: median(run.phases["faults"].cores for run in runs[store]) for store in runs}
@@ -53,7 +60,7 @@ def web_figures():
     for store in runs:
         for phase in ("healthy", "faults"):
             yield f"{store}'s median page, {phase}", median(run.phases[phase].p50_ms for run in runs[store])
-        yield f"{store}'s slowest page", max(run.total.max_ms for run in runs[store])
+        yield f"{store}'s slowest page", max(slowest_page_ms(store, run) for run in runs[store])
     yield "ratio of CPU times", cores["zdynamo"] / cores["Redis"]
     if missed := sum(run.phases["faults"].p999_ms >= target_ms for run in runs["zdynamo"]):
         yield "rounds that missed the target", missed

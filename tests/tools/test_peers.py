@@ -42,14 +42,24 @@ def test_every_client_can_use_a_linearizable_bucket() -> None:
 def test_the_page_has_a_ratio_only_for_equal_guarantees_and_reports_errors() -> None:
     ours = [Sample(ops_s, p99_ms=1, client_us=1, errors=0) for ops_s in (10, 20, 40)]
     theirs = [Sample(ops_s=80, p99_ms=1, client_us=1, errors=2)] * 3
-    ordinary, linearizable = map(peers.parse_row, ["get:64", "get+linearizable:64"])
+    ordinary, linearizable = map(peers.parse_row, ["get-connections:16", "get-connections+linearizable:16"])
     rows = [peers.summarize(each, peers.FSYNC, ours, {peers.ETCD: theirs}) for each in (ordinary, linearizable)]
     rows.append(peers.summarize(linearizable, peers.ETCD, theirs, {}))
 
     text = "\n".join(render(peers.Comparison(rows, {}, rounds=3, seconds=2.0)))
 
-    assert "| Gets, 64 pipelined | 20 (10 to 40) | 80 (80 to 80), 6 failed | 0.25 (0.12 to 0.5) |" in text
-    assert "| Gets, 64 pipelined | 20 (10 to 40) | - | - |" in text
+    assert "| Gets, 16 connections | 20 (10 to 40) | 80 (80 to 80), 6 failed | 0.25 (0.12 to 0.5) |" in text
+    assert "| Gets, 16 connections | 20 (10 to 40) | - | - |" in text
+
+
+def test_the_page_omits_etcd_where_only_the_other_clients_batch() -> None:
+    samples = [Sample(ops_s=80, p99_ms=1, client_us=1, errors=0, nodes_us=80)]
+    labels = ("get:64", "get+linearizable:64", "get+serializable:64")
+    rows = [peers.summarize(peers.parse_row(label), peers.ETCD, samples, {}) for label in labels]
+
+    text = "\n".join(render(peers.Comparison(rows, {}, rounds=1, seconds=2.0)))
+
+    assert "| Gets, 64 pipelined |" in text and "80" not in text
 
 
 def test_only_etcd_3_5_or_later_is_accepted(tmp_path: Path) -> None:

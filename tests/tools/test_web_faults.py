@@ -162,7 +162,7 @@ def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls(
         runs={"zdynamo": [run_with_one_failed_page(latency_ms) for latency_ms in (1, 900, 2)], "Redis": []},
         default_timeout=judge([Page(visitor="ada", action="view", latency_ms=31_200)]),
         versions=dict.fromkeys(["Redis", "Django", "redis-py"], "1"),
-        faults=["kill"],
+        faults=["restart", "kill"],
         rate=100,
         seconds=5.0,
         rounds=3,
@@ -174,6 +174,7 @@ def test_the_benchmark_shows_sums_of_counts_medians_of_latencies_and_shortfalls(
 
     assert "| zdynamo | 3 | 3 | 0 | 0 | 0 |\n" in text
     assert "| zdynamo | 3 (3 to 3) | 2 (1 to 900) | 0.5 (0.5 to 0.5) | 1.5 (1.5 to 1.5) |\n" in text
+    assert "| Slowest page, ms | Kill |\n" in text
     assert "| zdynamo | 2 (1 to 900) |\n" in text
     assert "31 s, and 0 failed." in text
     assert '"Redis" lacks 3 of the rounds' in text

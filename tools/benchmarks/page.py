@@ -25,9 +25,11 @@ from benchmarks.sections.peers import render as render_peers
 from benchmarks.sections.sentinel_clients import render as render_sentinel_clients
 from benchmarks.sections.service_level import render as render_service_level
 from benchmarks.sections.sites import render as render_sites
+from benchmarks.sections.survey import render as render_survey
 from benchmarks.sections.volume import render as render_volume
 from benchmarks.sections.web import render as render_web
 from benchmarks.sizing import expiry, memory
+from benchmarks.survey import survey
 from benchmarks.volume import volume
 from benchmarks.web import page_cost
 from benchmarks.wide_area import sites
@@ -55,6 +57,7 @@ RESULTS = {
     "sites": Section(sites, render_sites, sites.Options()),
     "service-level": Section(service_level, render_service_level, service_level.Options()),
 }
+FEATURES = {"survey": Section(survey, render_survey, survey.Options())}
 SIZING = {
     "capacity": Section(capacity, render_capacity, capacity.Options(only="real", durability="interval")),
     "volume": Section(volume, render_volume, volume.Options(keys=3_000_000, steps=("load", "crash", "backup"))),
@@ -62,8 +65,8 @@ SIZING = {
     "expiry": Section(expiry, render_expiry, expiry.Options()),
     "sentinel-clients": Section(sentinel_clients, render_sentinel_clients, sentinel_clients.Options()),
 }
-PARTS = {"results": RESULTS, "sizing": SIZING}
-SECTIONS = RESULTS | SIZING  # In the order of the page.
+PARTS = {"results": RESULTS, "features": FEATURES, "sizing": SIZING}
+SECTIONS = RESULTS | FEATURES | SIZING  # In the order of the page.
 
 
 class SavedRun(Struct):

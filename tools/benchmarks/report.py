@@ -1,9 +1,10 @@
 """Measure the results on the benchmarks page, and rewrite docs/reference/benchmarks.md (`make bench`).
 
-The page has two parts. On an otherwise idle machine, `results` takes about an hour, and `sizing` about 15 minutes. They
-need root, etcd 3.5 or later, Redis, PostgreSQL and Node.js. Each section is saved in generated/benchmarks.json as soon
-as it is measured, and the page is finally rendered from that file, so the sections can be measured in separate runs. A
-section that cannot be measured keeps its saved result, and the run continues with the next.
+The page has three parts. On an otherwise idle machine, `results` takes about an hour, `features` about 7 minutes, and
+`sizing` about 15. They need root, etcd 3.5 or later, Redis, PostgreSQL and Node.js. Each section is saved in
+generated/benchmarks.json as soon as it is measured, and the page is finally rendered from that file, so the sections
+can be measured in separate runs. A section that cannot be measured keeps its saved result, and the run continues with
+the next.
 
 Exits with 1 if a section could not be measured, or failed one of its checks.
 

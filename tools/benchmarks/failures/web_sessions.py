@@ -46,6 +46,7 @@ RETRYING = "Redis, retries, 1 s"
 WAITING = "Redis, `WAIT`, 1 s"
 SHORT_TIMEOUT = "Redis, `WAIT`, 200 ms"
 DEFAULT_TIMEOUT = "Redis, `WAIT`, 30 s"
+PLANNED = "restart"  # Its delay is not compared, because Redis's FAILOVER command may be faster than Sentinel's.
 DEFAULT_TIMEOUT_RATE = 10  # At the full rate, the backlog of pages would prolong the run.
 GAP_SECONDS = 6.0  # A run has this much time for each recovery, so that all setups serve equally many pages.
 REDIS_SETTINGS = """from benchmarks.web.redis_clients import configure_caches
@@ -98,10 +99,11 @@ class Comparison(CheckedResult, kw_only=True):
             yield [setup, *map(format_figure, [*medians, *cores])]
 
     def tabulate_slowest(self) -> Iterator[list[str]]:
-        """Yield a header, and each setup's slowest page during each fault."""
-        yield ["Slowest page, ms", *(fault.capitalize() for fault in self.faults)]
+        """Yield a header, and each setup's slowest page during each unplanned fault."""
+        faults = [fault for fault in self.faults if fault != PLANNED]
+        yield ["Slowest page, ms", *(fault.capitalize() for fault in faults)]
         for setup, runs in self.runs.items():
-            slowest = ([run.by_fault[fault].max_ms for run in runs if fault in run.by_fault] for fault in self.faults)
+            slowest = ([run.by_fault[fault].max_ms for run in runs if fault in run.by_fault] for fault in faults)
             yield [setup, *map(format_figure, slowest)]
 
 

@@ -30,7 +30,8 @@ REDIS_SETTINGS = """Redis {Redis} has `appendfsync always`, `min-replicas-to-wri
 server has a sentinel with `failover-timeout {failover_ms}`, and a split vote delays a failover by twice that time. In
 Redis's favour, the benchmark demotes a returning primary immediately, and no fault follows the freeze."""
 REDIS_RESTART = """Before a restart, it raises Sentinel's timeout, sends `CLIENT PAUSE ALL` to prevent lost writes and
-stale reads, and runs `SENTINEL FAILOVER`. Redis's `FAILOVER` command may be faster, and was not measured."""
+stale reads, and runs `SENTINEL FAILOVER`. Redis's `FAILOVER` command may be faster, so the slowest pages of a restart
+are not compared."""
 
 
 def render(result: Comparison) -> Iterator[str]:
