@@ -179,7 +179,7 @@ def test_a_dump_with_a_read_quorum_of_one_needs_only_one_owner(capfdbinary, pr) 
         cluster.wait_until_ready()
         with cluster.client() as client:
             client.create_bucket("orders", pr=pr)
-            client.put("key", "value", bucket="orders", w=2)
+            client.put("key", "too large for its page" * 10_000, bucket="orders", w=2)
         running, stopped = cluster.names
         cluster.stop(stopped)
         cluster.wait_until_down(stopped)

@@ -5,16 +5,17 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, layout_of
 from support.topologies import topology
 
-from zdynamo.client.api.listing import Listing, PartitionListing
-from zdynamo.errors import Malformed, Refused
-from zdynamo.protocol.client import GROUP, KeysListed
+from zdynamo.client.api.listing import FOUND_BYTES, Listing, PartitionListing
+from zdynamo.client.engine.outcomes import DeadlinePassed
+from zdynamo.errors import Malformed, Refused, RequestError
+from zdynamo.protocol.client import GROUP, Found, KeysListed
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 
 CLUSTER = topology(layout=replace(layout_of("abc"), buckets=(ClusterBucket(Bucket("shop"), grouped=True),)))
 
 
-def started(*, bucket="shop", prefix="g/", after=None, cluster=CLUSTER):
-    listing = Listing(bucket, prefix, after, r=3, deadline_ms=50)
+def started(*, bucket="shop", prefix="g/", after=None, cluster=CLUSTER, with_values=False):
+    listing = Listing(bucket, prefix, after, r=3, deadline_ms=50, with_values=with_values)
     listing.fetch().read(cluster)
     return listing
 
@@ -41,6 +42,27 @@ def test_a_cursor_of_another_listing_is_refused(other):
 def test_a_page_that_does_not_advance_fails_the_listing():
     with pytest.raises(Malformed, match="without advancing"):
         started().fetch().read([KeysListed(bytes(16), (), b"", more=True)])
+
+
+def test_a_listing_with_values_has_those_that_its_page_included():
+    listing, found = started(with_values=True), Found(bytes(16), b"", ())
+
+    listing.fetch().read([KeysListed(bytes(16), (b"g/a", b"g/b"), b"g/b", more=False, found=((b"g/b", found),))])
+
+    assert listing.fetch() is None
+    assert [listing.values.take(listing.next_key()) for _ in range(2)] == [None, found]
+
+
+def test_a_page_that_times_out_with_values_is_fetched_once_more_without_them():
+    listing, timeout = started(with_values=True), DeadlinePassed(50, 1, "")
+    first = listing.fetch()
+
+    first.read([timeout])
+    second = listing.fetch()
+
+    assert [fetch.requests[0].found_bytes for fetch in (first, second)] == [FOUND_BYTES, 0]
+    with pytest.raises(RequestError):
+        second.read([timeout])
 
 
 @pytest.mark.parametrize(("key_hash", "partition"), [(0, 0), (2**63, PARTITIONS // 2), (2**64 - 1, PARTITIONS - 1)])

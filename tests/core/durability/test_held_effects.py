@@ -8,10 +8,18 @@ from zdynamo.core.durability.held_effects import HELD_BYTES_MAX, HeldEffects
 from zdynamo.core.durability.schedule import SLOW_MS, SyncSchedule
 from zdynamo.core.events import Reply, Send, ToRouter
 from zdynamo.protocol.background import RoundBegun
-from zdynamo.protocol.client import ConditionFailed, Done
+from zdynamo.protocol.client import ConditionFailed, Done, KeysListed, KeysSurveyed
 from zdynamo.protocol.layouts import LayoutStatusResponse
 from zdynamo.protocol.linearizable import RegisterVote
-from zdynamo.protocol.peer import Forwarded, ReplicaRefused, ReplicasAgreed, ReplicaStored, StoreReplica
+from zdynamo.protocol.peer import (
+    Forwarded,
+    ReplicaListed,
+    ReplicaRefused,
+    ReplicasAgreed,
+    ReplicaStored,
+    ReplicaSurveyed,
+    StoreReplica,
+)
 
 
 def behind(durability="interval", cause=SyncSchedule.require):
@@ -48,6 +56,25 @@ def test_an_acknowledgement_waits_for_an_fsync_that_began_after_its_commit(messa
     catch_up(syncs)
 
     assert held.release() == [Send("b", message)]
+
+
+@pytest.mark.parametrize(
+    "effect",
+    [
+        Send("b", ReplicaListed(1, True, 0, (), b"", True)),
+        Send("b", ReplicaSurveyed(1, ())),
+        Reply(b"client", KeysListed(bytes(16), (), b"", False)),
+        Reply(b"client", KeysSurveyed(bytes(16), ())),
+    ],
+)
+def test_a_list_waits_until_the_registers_are_on_disk(effect):
+    syncs = behind("never", write_register)
+    held = HeldEffects(syncs, Counter(), {"b": 1}.get)
+
+    assert held.hold([effect]) == []
+    catch_up(syncs)
+
+    assert held.release() == [effect]
 
 
 def test_a_peer_that_has_restarted_or_left_receives_no_held_message():

@@ -112,16 +112,138 @@ def test_a_survey_omits_a_partition_with_an_uncommitted_value():
     assert owners.response(request).partitions == ()
 
 
-def test_only_the_first_listing_after_a_change_of_proposer_reads_the_keys():
+@pytest.mark.parametrize("among", ["ab", "ba"])
+def test_a_survey_omits_a_partition_with_an_uncommitted_tombstone(among):
     owners = Owners()
-    owners.run(owners.put("c", b"v", b"x"), "abc")
-    owners.run(owners.put("a", b"v", b"y"), "abc")
-    first = listed(owners, "abc")
+    owners.run(owners.put("a", b"old"), "abc")
+    owners.run(owners.mutate("a", "delete"), "a")
+    owners.put("c", b"later")
+    owners.flow("bc", hold=(Accept,))
+    owners.in_flight.clear()
+    owners.copy("a", "b")
 
-    request = begin(owners, "b")
-    owners.flow("bc", (ListReplica, ReplicaListed))
+    request = owners.send(among[0], SurveyKeys(owners.next_id(), "", 5_000, BUCKET, 0))
+    owners.flow(among, (SurveyReplica, ReplicaSurveyed))
 
-    assert first.keys == owners.response(request).keys == (b"x", b"y")
+    assert (owners.response(request).partitions, unread(owners, among)) == ((), None)
+
+
+def unread(owners, among, **fields):
+    """Return the page that these nodes give without any read, or None."""
+    request = begin(owners, among[0], found_bytes=10_000, **fields)
+    owners.flow(among, (ListReplica, ReplicaListed))
+    owners.in_flight.clear()
+    return owners.response(request)
+
+
+def values_of(page):
+    return {key: found.siblings[0].value for key, found in page.found}
+
+
+def with_earlier_term():
+    """Return owners whose key x is from the term before that of y."""
+    owners = Owners()
+    owners.run(owners.put("c", b"1", b"x"), "abc")
+    owners.run(owners.put("a", b"2", b"y"), "abc")
+    return owners
+
+
+def test_a_change_of_proposer_causes_no_reads():
+    assert values_of(unread(with_earlier_term(), "bc")) == {b"x": b"1", b"y": b"2"}
+
+
+@pytest.mark.parametrize("among", ["ab", "ba"])
+def test_an_uncommitted_value_that_was_copied_to_a_majority_is_read(among):
+    assert unread(with_uncommitted_copy(), among, prefix=b"k") is None
+
+
+def test_a_restarted_voter_does_not_vouch_for_an_uncommitted_copy():
+    owners = with_uncommitted_copy()
+    owners.cut_power("b")
+
+    assert owners.can_vote("b")
+    assert unread(owners, "ab", prefix=b"k") is None
+
+
+def test_a_new_voter_does_not_vouch_for_what_it_copied_before_it_learned_of_a_later_term():
+    owners = Owners("abc", "abcd")
+    owners.run(owners.put("a", b"v", b"other"), "abc")
+    owners.run(owners.put("a", b"uncommitted"), "a")
+    owners.mutate("c", "delete", version=12_345)
+    owners.flow("bc", hold=(Accept,))
+    owners.in_flight.clear()
+    owners.decide("abc", "acd", step="taking")
+    owners.copy("a", "d")
+    owners.catch_up("d", "abc")
+    owners.decide("acd")
+
+    assert owners.can_vote("d")
+    assert owners.register("d") == owners.register("a")
+    assert unread(owners, "ad", prefix=b"k") is None
+
+
+def test_only_the_first_listing_after_a_new_layout_reads_the_keys_of_earlier_terms():
+    owners = with_earlier_term()
+    owners.decide("abc")
+
+    before = unread(owners, "bc")
+    owners.advance(6_000, "abc")
+    first = listed(owners, "abc", found_bytes=10_000)
+
+    assert before is None
+    assert values_of(first) == values_of(unread(owners, "bc")) == {b"x": b"1", b"y": b"2"}
+
+
+def test_a_deletion_for_which_a_majority_vouches_needs_no_read():
+    owners = with_earlier_term()
+    owners.run(owners.mutate("a", "delete", b"x"), "ab")
+
+    page = unread(owners, "ba")
+
+    assert (page.keys, page.absent) == ((b"y",), (b"x",))
+    assert unread(owners, "ac") is None
+
+
+def test_a_voter_sends_its_entries_only_if_they_differ_from_the_coordinators():
+    owners = with_earlier_term()
+    owners.run(owners.put("a", b"3", b"z"), "ab")
+    begin(owners, "a")
+
+    owners.flow("abc", (ListReplica,))
+
+    assert {sender: len(message.entries) for sender, _, message in owners.in_flight} == {"b": 0, "c": 2}
+
+
+def test_the_list_of_release_0_12_confirms_keys_but_no_values():
+    owners = with_earlier_term()
+    request = begin(owners, "a", found_bytes=10_000)
+    ((_, _, message),) = owners.take("ab", ListReplica)
+    owners.deliver([("a", "b", replace(message, known=0))])
+    ((_, _, response),) = owners.take("ab", ReplicaListed)
+
+    owners.deliver([("b", "a", replace(response, tombstones=None, digest=0))])
+
+    assert (owners.response(request).keys, owners.response(request).found) == ((b"x", b"y"), ())
+
+
+def test_a_page_omits_the_values_that_exceed_its_allowance():
+    owners = Owners()
+    for key, size in ((b"1", 6_000), (b"2", 6_000), (b"3", 1)):
+        owners.run(owners.put("a", bytes(size), key), "abc")
+
+    page = unread(owners, "ab")
+
+    assert (page.keys, list(values_of(page))) == ((b"1", b"2", b"3"), [b"1", b"3"])
+
+
+def test_a_value_with_an_expiry_time_is_listed_only_by_a_trusted_clock():
+    owners = Owners()
+    owners.run(owners.put("a", b"v", ttl_ms=60_000), "abc")
+    before = unread(owners, "ba")
+    owners.unconfirmed = "b"
+    owners.cut_power("b")
+
+    assert (values_of(before), unread(owners, "ba")) == ({b"k": b"v"}, None)
 
 
 def test_an_expired_key_is_not_listed_and_stays_absent_for_a_slower_clock():
@@ -198,7 +320,7 @@ def test_a_read_quorum_is_refused():
     assert type(listed(Owners(), "ab", r=1)) is Refused
 
 
-def test_a_range_reads_even_the_registers_on_which_a_majority_agrees():
+def test_a_range_does_not_read_the_registers_for_which_a_majority_vouches():
     owners = Owners()
     owners.layout = replace(owners.layout, buckets=(replace(owners.layout.buckets[0], grouped=True),))
     owners.adopt("abc")
@@ -206,10 +328,7 @@ def test_a_range_reads_even_the_registers_on_which_a_majority_agrees():
 
     request = owners.send("a", ListKeys(owners.next_id(), "", 5_000, BUCKET, GROUP, b"u/", with_values=True))
     owners.flow("abc", (ListReplica, ReplicaListed))
-    after_the_lists = owners.response(request)
-    owners.flow("abc", LISTING)
 
-    assert after_the_lists is None
     assert [found.siblings[0].value for found in owners.response(request).values] == [b"v"]
 
 

@@ -1,13 +1,14 @@
 """A survey lists a small bucket with one request, and omits every partition that it cannot vouch for."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import LoneNode, sent
 
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Call
 from zdynamo.core.listing.pages import SCAN_BYTES
-from zdynamo.protocol.client import SurveyKeys
+from zdynamo.protocol.client import Get, ListKeys, SurveyKeys
 from zdynamo.protocol.peer import ReplicaSurveyed, SurveyReplica
 from zdynamo.testkit import simulate
 
@@ -65,7 +66,7 @@ def test_a_survey_needs_a_quorum_but_no_other_owner():
     assert omitted_partitions(db) == set(range(PARTITIONS))
 
 
-def test_a_deleted_register_and_a_read_quorum_are_left_to_the_listing():
+def test_an_expired_register_and_a_read_quorum_are_left_to_the_listing_but_a_deleted_one_is_not():
     cluster = simulate(nodes=1, partitions=PARTITIONS)
     db = cluster.client()
     db.create_bucket("exact", consistency="linearizable")
@@ -74,8 +75,32 @@ def test_a_deleted_register_and_a_read_quorum_are_left_to_the_listing():
 
     db.put("gone", 1, bucket="exact")
     db.delete("gone", bucket="exact")
+    assert omitted_partitions(db, "exact") == set()
+
+    db.put("gone", 1, bucket="exact", ttl_ms=1)
+    cluster.run(2)
 
     assert omitted_partitions(db, "exact") == {cluster.partition("gone", bucket="exact")}
+
+
+@pytest.mark.parametrize(
+    "settings", [{"consistency": "linearizable"}, {"conflict": "siblings"}, {"conflict": "counter"}]
+)
+@pytest.mark.parametrize("kind", [SurveyKeys, ListKeys])
+def test_the_values_of_a_page_or_survey_are_the_results_of_gets(kind, settings):
+    cluster = simulate(nodes=1, partitions=1)
+    db = cluster.client()
+    db.create_bucket("b", **settings)
+    write = db.counter_add if settings == {"conflict": "counter"} else db.put
+    write("k", 1, bucket="b")
+    write("k", 2, bucket="b")
+
+    page, get = (
+        db._wait(Call(request, read=lambda response: response, deadline_ms=5_000))
+        for request in (kind(UNSENT, "", 0, "b", 0, found_bytes=2**20), Get(UNSENT, "", 0, "b", b"k"))
+    )
+
+    assert page.found == ((b"k", replace(get, request=page.request)),)
 
 
 def test_a_survey_scans_no_more_than_one_page():

@@ -31,6 +31,7 @@ from zdynamo.protocol.client import (
     TrafficCount,
     TrafficSampled,
     Vote,
+    value_bytes_in,
 )
 from zdynamo.protocol.request_types import WRITE_REQUESTS
 
@@ -195,7 +196,11 @@ def _size_of(response: ClientAnswer) -> int:
     """Return the bytes of the values and listed keys in a response."""
     result = response.result if type(response) is Vote else response
     if type(result) is Found:
-        return sum([len(sibling.value) for sibling in result.siblings])
+        return value_bytes_in([result])
     if type(result) is KeysSurveyed:
-        return sum([len(key) for _, keys in result.partitions for key in keys])
-    return sum(map(len, result.keys)) + result.value_bytes if type(result) is KeysListed else 0
+        size = sum([len(key) for _, keys in result.partitions for key in keys])
+    elif type(result) is KeysListed:
+        size = sum(map(len, result.keys)) + result.value_bytes
+    else:
+        return 0
+    return size + value_bytes_in(dict(result.found).values())

@@ -1,8 +1,10 @@
 """The steps that all listings share: start, comparison of the owners' lists, reads of doubtful keys, and response."""
 
 from abc import abstractmethod
-from collections.abc import Container
+from collections.abc import Collection, Container, Iterable
 from functools import partial
+from math import inf
+from operator import itemgetter
 
 from msgspec.structs import replace
 
@@ -27,6 +29,7 @@ from zdynamo.protocol.client import (
     Refused,
     SurveyKeys,
     digest_of_result,
+    value_bytes_in,
 )
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer, ListReplica, ReplicaListed, ReplicaRefused
@@ -34,6 +37,28 @@ from zdynamo.protocol.peer import DataAnswer, ListReplica, ReplicaListed, Replic
 READS_MAX = 100  # Maximum number of keys that a page reads individually. The page ends before the next one.
 ALL_READS_MAX = 5_000  # Such reads in progress per node. A listing that would exceed the limit is shed.
 LISTINGS_MAX = 256  # Concurrent listings per node, each of which buffers R pages. Further ones are shed.
+DOUBTFUL = 0  # Listed in place of the digest of a register that is deleted, or for which its voter does not vouch.
+
+Entries = tuple[tuple[bytes, int], ...]  # Storage keys with their digests.
+Lists = Collection[ReplicaListed]  # Those of a quorum, for the same range.
+
+
+def agreed_in(lists: Lists) -> dict[bytes, int]:
+    """Return the keys that have a value and the same digest in all lists, with that digest."""
+    return _common([listed.entries for listed in lists])
+
+
+def deleted_in(lists: Lists) -> dict[bytes, int]:
+    """Return the keys for whose tombstone all lists vouch, with its digest."""
+    return _common([listed.tombstones or () for listed in lists])
+
+
+def _common(entries: list[Entries]) -> dict[bytes, int]:
+    common: Iterable[tuple[bytes, int]] = entries[0]
+    for other in entries:
+        if other != common:
+            common = filter(set(other).__contains__, common)
+    return dict(filter(itemgetter(1), common))  # In order, and without those that are `DOUBTFUL`.
 
 
 class Listing(Operation):
@@ -53,24 +78,22 @@ class Listing(Operation):
         self.responses: dict[NodeId, ReplicaListed] = {}  # The lists that may count towards the quorum.
         self.responded = 0  # The number of owners that have responded, including recovering and stale ones.
         self.keys: list[bytes] = []  # The page's storage keys, unsorted.
-        self.absent: list[bytes] = []  # The storage keys that were read and have no value.
+        self.absent: list[bytes] = []  # The storage keys that are confirmed to have no value.
         self.unread: set[bytes] = set()  # The storage keys whose reads are in progress.
         self.values: dict[bytes, Found] = {}  # By storage key, if the request is for values.
         self.last = b""  # The last storage key that the page spans, or b"" if there is none.
         self.more = False
+        self.known = 0  # The digest of the local list, if it has one.
 
     def message(self, placement: Placement, now: Now) -> ListReplica:
         """Return the request for an owner's list."""
         start, end, reverse = self.range
         remaining_ms = self.due_ms - now.monotonic_ms
-        return ListReplica(self.number, remaining_ms, start, end, self.request.limit, placement.layout, reverse)
+        limit = self.request.limit
+        return ListReplica(self.number, remaining_ms, start, end, limit, placement.layout, reverse, self.known)
 
-    def agreed(self) -> dict[bytes, int]:
-        """Return the keys that have the same digest in all lists, with that digest."""
-        return dict(set.intersection(*[set(listed.entries) for listed in self.responses.values()]))
-
-    def divide(self, certain: Container[bytes]) -> list[bytes]:
-        """Set the page's end and add its `certain` keys. Return its other keys, which must be read.
+    def divide(self, certain: Container[bytes], deleted: Container[bytes]) -> list[bytes]:
+        """Set the page's end and add its `certain` and `deleted` keys. Return its other keys, which must be read.
 
         The page ends where the nearest incomplete list ends, because that owner may have further keys.
         """
@@ -81,11 +104,12 @@ class Listing(Operation):
         for key in sorted({key for listed in lists for key, _ in listed.entries}, reverse=self.range.reverse):
             if end is not None and self.range.precedes(end, key):
                 break
+            keys = self.keys if key in certain else self.absent if key in deleted else doubtful
             is_full = len(self.keys) + len(doubtful) == self.request.limit
-            if is_full or (key not in certain and len(doubtful) == READS_MAX):
+            if is_full or (keys is doubtful and len(doubtful) == READS_MAX):
                 self.more = True  # The page ends at the previous key.
                 return doubtful
-            (self.keys if key in certain else doubtful).append(key)
+            keys.append(key)
             self.last = key
         if end is not None:
             self.last = end
@@ -140,7 +164,7 @@ class Listings(Service, Handler):
         if not bucket or not 0 <= partition < len(self._placement.readers) or not 1 <= message.limit <= PAGE_KEYS_MAX:
             return [Send(sender, ReplicaRefused(message.request, "malformed"))]
         key_range = KeyRange(message.start, min(message.end, range_of(bucket, partition).end), message.reverse)
-        listed = self.list_locally(message.request, key_range, message.limit)
+        listed = self.list_locally(message.request, key_range, message.limit, message.known)
         return [Send(sender, listed)]
 
     def on_response(self, replica: NodeId, message: ReplicaListed, listing: Listing) -> list[Effect]:
@@ -167,8 +191,8 @@ class Listings(Service, Handler):
         """Fail a listing that cannot reach its quorum with the owners that have yet to respond."""
 
     @abstractmethod
-    def list_locally(self, number: int, key_range: KeyRange, limit: int) -> ReplicaListed:
-        """Return this node's list of a range."""
+    def list_locally(self, number: int, key_range: KeyRange, limit: int, known: int = 0) -> ReplicaListed:
+        """Return this node's list of a range. `known` is as in `ListReplica`."""
 
     @abstractmethod
     def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int) -> bool:
@@ -186,15 +210,38 @@ class Listings(Service, Handler):
     def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
         """Return the response to a get of a key whose replicas have this record."""
 
-    def _agreed_results(self, listing: Listing) -> dict[bytes, Found]:
+    def values_in(self, lists: Lists, request: bytes, bytes_max: float) -> dict[bytes, Found]:
+        """Return the result of a get for the keys that need no read, from records of up to `bytes_max` in total."""
+        return self._agreed_results(lists, request, bytes_max)
+
+    def offer(self, client: bytes, values: dict[bytes, Found]) -> tuple[tuple[bytes, Found], ...]:
+        """Return the `found` of a response, which is empty if its values exceed the budget for responses."""
+        return tuple(values.items()) if self._reserve(client, values.values()) else ()
+
+    def _reserve(self, client: bytes, results: Iterable[Found]) -> bool:
+        size, budget = value_bytes_in(results), self._pending.congestion.clients
+        return size <= SMALL_BYTES or budget.reserve(client, size, self._limits.in_flight_bytes_max)
+
+    def _agreed_results(self, lists: Lists, request: bytes, bytes_max: float = inf) -> dict[bytes, Found]:
         """Return the result of a get for each key on which all lists agree with the local record."""
         results = {}
-        for key, digest in listing.agreed().items():
+        for key, digest in agreed_in(lists).items():
             encoded = self._replica.fetch(key)
-            is_same = encoded and digest_of(encoded) == digest
-            if is_same and type(result := self._result_of(listing.request.request, key, encoded)) is Found:
+            is_usable = len(encoded) <= bytes_max and digest_of(encoded) == digest
+            if is_usable and type(result := self._result_of(request, key, encoded)) is Found:
                 results[key] = result
+                bytes_max -= len(encoded)
         return results
+
+    def _compare(self, listing: Listing, *, pr: int) -> list[Effect]:
+        """Build the page from the lists of a quorum, and read the keys that they leave in doubt."""
+        request, lists = listing.request, listing.responses.values()
+        if bytes_max := inf if request.with_values else request.found_bytes:
+            listing.values = self.values_in(lists, request.request, bytes_max)
+        doubtful = listing.divide(listing.values if request.with_values else agreed_in(lists), deleted_in(lists))
+        if self._buckets.is_linearizable_key(listing.key):
+            self._counters["linearizable.listed"] += len(listing.keys) + len(listing.absent)
+        return self._read(listing, doubtful, pr=pr)
 
     def _read(self, listing: Listing, keys: list[bytes], *, pr: int) -> list[Effect]:
         """Get the keys as a client would, and then respond."""
@@ -223,16 +270,15 @@ class Listings(Service, Handler):
             return self._fail(listing, "no owner could confirm a key")
         listing.unread.remove(key)
         (listing.keys if isinstance(response, Found) else listing.absent).append(key)
-        if isinstance(response, Found) and listing.request.with_values:
+        bytes_max = inf if listing.request.with_values else listing.request.found_bytes / READS_MAX
+        if isinstance(response, Found) and value_bytes_in([response]) < bytes_max:
             listing.values[key] = response
         return [] if listing.unread else self._respond(listing)
 
     def _respond(self, listing: Listing) -> list[Effect]:
         """Send the page, unless its values exceed the budget for responses."""
         page = self._page_of(listing)
-        size = page.value_bytes
-        budget = self._pending.congestion.clients
-        if size > SMALL_BYTES and not budget.reserve(listing.client, size, self._limits.in_flight_bytes_max):
+        if not self._reserve(listing.client, page.values):
             return self._finish(listing, self._admission.overloaded(page.request))
         return self._finish(listing, page)
 
@@ -243,10 +289,13 @@ class Listings(Service, Handler):
         last = listing.last[name_at:] if listing.last else request.after
         page = KeysListed(request.request, tuple(key[name_at:] for key in keys), last, listing.more)
         if request.with_digests and keys:
-            results = self._agreed_results(listing)
+            results = self._agreed_results(listing.responses.values(), request.request)
             page = replace(page, digests=tuple(digest_of_result(results[key]) if key in results else 0 for key in keys))
         if request.with_values:
             page = replace(page, values=tuple(listing.values[key] for key in keys))
+        elif listing.values:
+            values = {key[name_at:]: listing.values[key] for key in keys if key in listing.values}
+            page = replace(page, found=self.offer(listing.client, values))
         if listing.absent and self._buckets.is_linearizable_key(listing.key):
             page = replace(page, absent=tuple(key[name_at:] for key in sorted(listing.absent)))
         return page

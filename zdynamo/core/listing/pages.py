@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from itertools import pairwise, starmap
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.ring.placement import Placement
@@ -14,7 +14,7 @@ from zdynamo.protocol.peer import ReplicaListed
 SCAN_RECORDS = 500  # Records scanned per response, including dead ones. This takes about 2 ms.
 SCAN_BYTES = 2 * 2**20  # Bytes scanned per response. The last record may exceed the limit.
 
-Digester = Callable[[bytes, bytes], int | None]  # Returns the digest to list for a key and record, or None to omit it.
+T = TypeVar("T")
 
 
 class KeyRange(NamedTuple):
@@ -31,10 +31,10 @@ class KeyRange(NamedTuple):
         return split_storage_key(self.start)[1] in placement.grouped
 
 
-class Page(NamedTuple):
+class Page(NamedTuple, Generic[T]):
     """The fields of a `ReplicaListed` that result from a scan."""
 
-    entries: tuple[tuple[bytes, int], ...]
+    entries: tuple[tuple[bytes, T], ...]
     reached: bytes
     last: bool
 
@@ -60,16 +60,16 @@ def requested_range(request: ListKeys) -> KeyRange:
 
 
 def read_page(
-    store: Store, range: KeyRange, limit: int, digester: Digester, placement: Placement, *, bytes_max: int = SCAN_BYTES
-) -> Page:
-    """List up to `limit` local keys of a range.
+    store: Store, range: KeyRange, limit: int, describe: Callable[[bytes, bytes], T | None], placement: Placement,
+    *, bytes_max: int = SCAN_BYTES,
+) -> Page[T]:  # fmt: skip
+    """List up to `limit` local keys of a range. `describe` receives each key and record, and returns None to omit it.
 
-    Only a group concentrates many deleted keys in one place, so only the scan of a grouped bucket may pause. Records in
-    the wrong partition are skipped until `Relocation` has moved them.
+    Only a group concentrates many deleted keys in one place, so only the scan of a grouped bucket may pause.
     """
     start, end, reverse = range
     pairs = store.scan_page(start, end, reverse=reverse) if range.is_grouped(placement) else store.scan(start, end)
-    entries: list[tuple[bytes, int]] = []
+    entries: list[tuple[bytes, T]] = []
     reached = b""
     size = 0
     for scanned, (key, stored) in enumerate(pairs):
@@ -77,12 +77,17 @@ def read_page(
             return Page(tuple(entries), key, last=False)
         if len(entries) == limit or scanned == SCAN_RECORDS or size >= bytes_max:
             return Page(tuple(entries), reached, last=False)
-        digest = digester(key, stored[BIRTH_BYTES:])
-        if digest is not None and not (GROUP_END in key and placement.is_misplaced(key)):
-            entries.append((key, digest))
+        description = describe(key, stored[BIRTH_BYTES:])
+        if description is not None:
+            entries.append((key, description))
         reached = key
         size += len(key) + len(stored)
     return Page(tuple(entries), reached, last=True)
+
+
+def is_hidden(key: bytes, placement: Placement) -> bool:
+    """Return True for a record in the wrong partition, which no listing includes until `Relocation` has moved it."""
+    return GROUP_END in key and placement.is_misplaced(key)
 
 
 def is_valid_page(message: ReplicaListed, range: KeyRange, limit: int) -> bool:

@@ -1,33 +1,31 @@
 """Lists the keys of a linearizable bucket, one page of one partition at a time.
 
-A majority of voters return every register in a range, under the same layout. A key is included if they all have the
-same register, from the term that they have promised, and its value has not expired. That register is committed, because
-the quorum of any later term will report it. A register of an earlier term may be uncommitted (see `proposer.py`).
+A majority of voters return every register in a range, under the same layout. If they all vouch for the same register
+(`replica/votes.py`), it is committed, and its value or its deletion needs no read. Any other key is confirmed with a
+linearizable read, which also rewrites a register of an earlier term and commits an expiry. `docs/design/internals.md`
+has the proof, under "Linearizable listings".
 
-Any other key is confirmed with a linearizable read, even if it is deleted or expired on all of them: expiry takes
-effect only when a proposer commits it. The read rewrites a register of an earlier term, so the next listing need not
-read it. A request for values reads every key.
+As in a direct read, the other voters normally respond with only a digest, and so need not decode their registers.
 """
 
-from msgspec.structs import replace
+from collections.abc import Iterable
+
+from msgspec import msgpack
 
 from zdynamo.core.events import Effect, Send
 from zdynamo.core.linearizable import commands
 from zdynamo.core.linearizable.requests import NO_QUORUMS
-from zdynamo.core.listing.base import READS_MAX, Listing, Listings
-from zdynamo.core.listing.pages import KeyRange, read_page
+from zdynamo.core.listing.base import DOUBTFUL, Entries, Listing, Listings, Lists
+from zdynamo.core.listing.pages import KeyRange, is_hidden, read_page
 from zdynamo.core.pending import answer
 from zdynamo.core.records.record import digest_of
-from zdynamo.core.records.register import decode_register
+from zdynamo.core.records.register import Register, decode_register
 from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
-from zdynamo.keyspace import partition_of_storage_key
 from zdynamo.protocol.client import Absent, Found, ListKeys, Refused, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
-
-DOUBTFUL = 0  # Reported in place of the digest of a register that is deleted, expired or from an earlier term.
 
 
 class RegisterListings(Listings):
@@ -36,8 +34,6 @@ class RegisterListings(Listings):
     def begin(self, client: bytes, request: ListKeys, due_ms: int) -> list[Effect]:
         if request.r:
             return answer(client, Refused(request.request, NO_QUORUMS))
-        if request.with_values:
-            request = replace(request, limit=min(request.limit, READS_MAX))
         return super().begin(client, request, due_ms)
 
     def list_replica(self, sender: NodeId, message: ListReplica) -> list[Effect]:
@@ -47,6 +43,11 @@ class RegisterListings(Listings):
 
     def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int) -> bool:
         return not request.r and _is_quorum(nodes, partition, self._placement)  # `ListKeys` will refuse an `r`.
+
+    def values_in(self, lists: Lists, request: bytes, bytes_max: float) -> dict[bytes, Found]:
+        if any(listed.tombstones is None for listed in lists):  # Release 0.12 also lists uncommitted registers.
+            return {}
+        return super().values_in(lists, request, bytes_max)
 
     def _needs_restart(self, listing: Listing) -> bool:
         return True  # Votes count only under one layout number.
@@ -64,37 +65,52 @@ class RegisterListings(Listings):
         self._pending.add(listing, self)
         self._in_progress += 1
         local = self.list_locally(listing.number, key_range, request.limit)
+        listing.known = local.digest
         effects = self._on_listed(me, local, listing)
         message = listing.message(self._placement, self._step.now)
         return effects if listing.answered else [*effects, *(Send(owner, message) for owner in sorted(listing.waiting))]
 
-    def list_locally(self, number: int, key_range: KeyRange, limit: int) -> ReplicaListed:
+    def list_locally(self, number: int, key_range: KeyRange, limit: int, known: int = 0) -> ReplicaListed:
         """List all local registers in a range, or none if this node does not vote in the partition."""
         partition = self._partitions.of(key_range.start)
         if not self._replica.votes.can_vote(partition.number, self._placement) or partition.state == "quarantining":
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
-        page = read_page(self._store, key_range, limit, self._digest_if_certain, self._placement)
-        return ReplicaListed(number, True, partition.round, *page)
+        page = read_page(self._store, key_range, limit, lambda _, encoded: encoded, self._placement)
+        first_term = self._replica.votes.first_vouched_term(partition.number)
+        digest = digest_of(msgpack.encode((first_term, page)))
+        if digest == known:
+            return ReplicaListed(number, True, partition.round, (), b"", last=True, digest=digest)
+        entries, tombstones = self._vouch(page.entries, first_term)
+        return ReplicaListed(number, True, partition.round, entries, page.reached, page.last, False, tombstones, digest)
 
-    def _digest_if_certain(self, key: bytes, encoded: bytes) -> int:
-        try:
-            register = decode_register(encoded)
-        except Malformed:
-            return DOUBTFUL
-        if register.term != self._replica.votes.promised(partition_of_storage_key(key)):
-            return DOUBTFUL
-        return digest_of(encoded) if register.version and not register.has_expired(self._clock.wall_ms) else DOUBTFUL
+    def _vouch(self, records: Iterable[tuple[bytes, bytes]], first_term: int) -> tuple[Entries, Entries]:
+        """Return the entries and the tombstones of a list."""
+        entries, tombstones = [], []
+        for key, encoded in records:
+            if is_hidden(key, self._placement):
+                continue
+            digest = DOUBTFUL
+            try:
+                register = decode_register(encoded)
+            except Malformed:
+                register = Register()
+            if register.stamp and self._replica.vouches_for(register, first_term):
+                if register.version:
+                    digest = digest_of(encoded)
+                else:
+                    tombstones.append((key, digest_of(encoded)))
+            entries.append((key, digest))
+        return tuple(entries), tuple(tombstones)
 
     def _on_listed(self, replica: NodeId, message: ReplicaListed, listing: Listing) -> list[Effect]:
         listing.waiting.discard(replica)
         if message.settled:
-            listing.responses[replica] = message
+            is_same = message.digest and message.digest == listing.known
+            listing.responses[replica] = listing.responses.get(self._placement.me, message) if is_same else message
         if not _is_quorum(set(listing.responses), listing.request.partition, self._placement):
             return self._fail_if_impossible(listing)
         listing.waiting.clear()
-        live = {key for key, digest in listing.agreed().items() if digest != DOUBTFUL}
-        doubtful = listing.divide(certain=() if listing.request.with_values else live)
-        return self._read(listing, doubtful, pr=0)
+        return self._compare(listing, pr=0)
 
     def _fail_if_impossible(self, listing: Listing) -> list[Effect]:
         possible = listing.waiting | listing.responses.keys()

@@ -10,13 +10,12 @@ from collections.abc import Callable
 
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Reply, Send
-from zdynamo.core.listing.base import Listings
+from zdynamo.core.listing.base import DOUBTFUL, Listings, deleted_in
 from zdynamo.core.listing.pages import SCAN_BYTES, SCAN_RECORDS, is_valid_page, range_of
-from zdynamo.core.listing.registers import DOUBTFUL
 from zdynamo.core.pending import Handler, Operation
 from zdynamo.core.ring.placement import Placement
 from zdynamo.keyspace import BUCKET_BYTES_MAX, split_storage_key
-from zdynamo.protocol.client import SURVEY_PARTITIONS, KeysSurveyed, SurveyKeys
+from zdynamo.protocol.client import SURVEY_PARTITIONS, Found, KeysSurveyed, SurveyKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import ReplicaListed, ReplicaSurveyed, SurveyReplica
 
@@ -35,6 +34,7 @@ class Survey(Operation):
         self.request = request
         self.layout = layout
         self.responses: dict[NodeId, dict[int, ReplicaListed]] = {}
+        self.values: dict[bytes, Found] = {}  # By key, for the partitions that it reports.
 
 
 class Surveys(Service, Handler):
@@ -111,22 +111,36 @@ class Surveys(Service, Handler):
         is_current = survey.layout == self._placement.layout
         partitions = _partitions_from(survey.request.partition, self._placement) if is_current else ()
         agreed = [(each, keys) for each in partitions if (keys := self._agreed(survey, each)) is not None]
-        return [Reply(survey.client, KeysSurveyed(survey.request.request, tuple(agreed)))]
+        found = self._listings_of(survey.request.bucket).offer(survey.client, survey.values)
+        return [Reply(survey.client, KeysSurveyed(survey.request.request, tuple(agreed), found))]
 
     def _agreed(self, survey: Survey, partition: int) -> tuple[bytes, ...] | None:
-        """Return all keys of a partition, or None unless a quorum agrees on them and on the reaping round."""
+        """Return all keys of a partition, or None unless a quorum agrees on them and on the reaping round.
+
+        Add the values that the request allows to the survey, if this node has them.
+        """
         request = survey.request
         listings = self._listings_of(request.bucket)
         lists = {node: each[partition] for node, each in survey.responses.items() if partition in each}
-        if not listings.is_quorum(set(lists), request, partition) or len(set(lists.values())) != 1:
+        if not listings.is_quorum(set(lists), request, partition) or len(set(map(_contents, lists.values()))) != 1:
             return None
         listed = next(iter(lists.values()))
         key_range = range_of(request.bucket.encode(), partition, prefix=request.prefix)
         if not (listed.settled and listed.last and is_valid_page(listed, key_range, SCAN_RECORDS)):
             return None
-        if any(digest == DOUBTFUL for _, digest in listed.entries):
+        if not listed.entries:
+            return ()
+        live = [key for key, digest in listed.entries if digest != DOUBTFUL]
+        if len(live) < len(listed.entries) and len(live) + len(deleted_in(lists.values())) < len(listed.entries):
             return None
-        return tuple(split_storage_key(key)[2] for key, _ in listed.entries)
+        if request.found_bytes and self._placement.me in lists:
+            values = listings.values_in(lists.values(), request.request, request.found_bytes / SURVEY_PARTITIONS)
+            survey.values |= {split_storage_key(key)[2]: found for key, found in values.items()}
+        return tuple(split_storage_key(key)[2] for key in live)
+
+
+def _contents(listed: ReplicaListed) -> object:
+    return listed.entries, listed.round, listed.settled, listed.last
 
 
 def _partitions_from(first: int, placement: Placement) -> range:

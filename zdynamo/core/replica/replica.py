@@ -224,6 +224,15 @@ class Replica:
             return register.lease_ms
         return max(0, self._renewed_at_ms.get(key, self._started_at_ms) + register.lease_ms - self.clock.monotonic_ms)
 
+    def vouches_for(self, register: Register, first_term: int) -> bool:
+        """Return True if a register needs no proposal to be read, provided that a majority has it on disk and agrees.
+
+        `first_term` is at least the partition's `first_vouched_term`. Only a proposer may decide an expiry.
+        """
+        if register.expires_ms and (register.has_expired(self.clock.wall_ms) or not self.clock.is_trusted):
+            return False
+        return register.term >= first_term
+
     def record_latest_write(self) -> None:
         """Raise `latest_write` to the clock's last time, in the same commit as the write that has this time."""
         self.latest_write = self.clock.last
@@ -382,7 +391,7 @@ class Replica:
             grows = new.version and len(encoded) > len(local_encoded) + 2 * RECEIPT_BYTES
             if grows or self.store.disk_space == "none":
                 return "disk"
-        self.votes.promise(key[0] << 8 | key[1], new.stamp >> SEQUENCE_BITS)
+        self.votes.on_stored(key[0] << 8 | key[1], new.stamp >> SEQUENCE_BITS)
         self._write(key, NO_BIRTH, local, local_encoded, record, encoded)
         if not new.lease_ms:
             self._renewed_at_ms.pop(key, None)

@@ -10,6 +10,9 @@ An owner votes in a partition if both conditions hold:
 A salvaged store knows which registers it may have lost. It draws a new voter ID too, but only the partitions with a
 *gap* become incomplete, and they still count as complete for the keys outside their gaps.
 
+A voter *vouches* for a register if it has stored it before promising any later term. A register for which a majority
+vouches is committed. The order is not stored, so a voter knows it only for recent terms (`first_vouched_term`).
+
 Every change is fsynced regardless of the durability setting, so a power cut does not affect voting.
 """
 
@@ -67,6 +70,7 @@ class Votes:
         self.on_new_voter_id: Callable[[], None] = lambda: None
         for key, encoded in store.scan(PARTITION_KEY, PARTITION_KEY + b"\xff"):
             self._partitions[int.from_bytes(key[-PREFIX_BYTES:], "big")] = msgpack.decode(encoded, type=PartitionVote)
+        self._first_vouched_terms = Counter({number: vote.promised for number, vote in self._partitions.items()})
         saved = store.get(VOTER_KEY)
         self._voter = msgpack.decode(saved, type=_Voter) if saved else self._draw_voter_id()
         self._salvage = self._load_salvage()
@@ -81,6 +85,10 @@ class Votes:
 
     def promised(self, partition: int) -> int:
         return self._partitions[partition].promised
+
+    def first_vouched_term(self, partition: int) -> int:
+        """Return the term from which on this voter has stored every register before it promised any later term."""
+        return self._first_vouched_terms[partition]
 
     def horizon_ms(self, partition: int) -> int:
         return self._partitions[partition].horizon_ms
@@ -130,6 +138,12 @@ class Votes:
         if term > self._partitions[partition].promised:
             self._partitions[partition].promised = term
             self._save(partition)
+
+    def on_stored(self, partition: int, term: int) -> None:
+        """Promise the term of a stored register. If a later term is promised, the register may be uncommitted."""
+        if self._first_vouched_terms[partition] <= term < self._partitions[partition].promised:
+            self._first_vouched_terms[partition] = term + 1
+        self.promise(partition, term)
 
     def raise_horizon(self, partition: int, horizon_ms: int) -> None:
         if horizon_ms > self._partitions[partition].horizon_ms:
@@ -245,6 +259,8 @@ class Votes:
         return _Voter(self._nonce % 2**62 + 1)
 
     def _mark(self, partition: int, majority: int) -> None:
+        """Set the majority after a new layout or a catch-up. Other voters may have formed the earlier quorums."""
+        self._first_vouched_terms[partition] = self.promised(partition)
         if majority != self._partitions[partition].majority:
             self._partitions[partition].majority = majority
             self._save(partition, synced=True)

@@ -15,6 +15,7 @@ class ReadQueue:
     def __init__(self) -> None:
         self.failing_since_ms: dict[bytes, int] = {}  # The keys whose last read failed, longest failing first.
         self.retry_at_ms: int | None = None  # When the delayed keys are queued again.
+        self.overlapping: set[bytes] | None = None  # While pages are in flight, the keys whose reads overlap them.
         self._queued: OrderedDict[bytes, None] = OrderedDict()
         self._in_flight: dict[bytes, bool] = {}  # Whether each key must be read again.
         self._delayed: dict[bytes, None] = {}
@@ -47,6 +48,9 @@ class ReadQueue:
             self._delayed.pop(key, None)
             self._queued[key] = None
 
+    def begin_pages(self) -> None:
+        self.overlapping = set(self._in_flight)
+
     def repeat_in_flight(self) -> None:
         """Read the keys in flight again, because their results may predate a gap."""
         for key in self._in_flight:
@@ -61,6 +65,8 @@ class ReadQueue:
             return None
         key, _ = self._queued.popitem(last=False)
         self._in_flight[key] = False
+        if self.overlapping is not None:
+            self.overlapping.add(key)
         if key in self._required:
             self._required.remove(key)
             self._required_in_flight.add(key)
