@@ -147,33 +147,37 @@ async def test_one_key_that_always_changes_cannot_make_a_read_fail(relay, db):
     assert Counter(each.key for each in relay.received if isinstance(each, Get)) == {b"a": 4, b"b": 3, b"c": 4}
 
 
-@pytest.mark.slow
 @in_event_loop
-async def test_the_writes_of_the_same_gateway_cannot_make_a_read_fail(cluster):
-    async with unbound_server(cluster) as server:
-        reader, writers = Peer(server), [Peer(server) for _ in range(4)]
-        for writer, key in zip(writers, "xxyy", strict=True):
-            writer.send(*[f"INCR busy-{key}", "ECHO x"] * 20_000)
+async def test_a_repeated_read_delays_each_write_to_its_keys_once(relay, db, monkeypatch):
+    monkeypatch.setattr("zdynamo.redis.session.snapshot.DELAY_ATTEMPTS", 60_000)
+    monkeypatch.setattr("zdynamo.redis.session.snapshot.DELAY_MS_MAX", 60_000)
+    after_reads(relay, lambda key, number: number == 1 and db.put(key, b"1", bucket=BUCKET))
+    async with unbound_server(relay.address) as server:
+        reader, delayed, other = peers = Peer(server), Peer(server), Peer(server)
+        reader.send("MGET a b")
+        await reader.replies()
+        delays_s = server.gateway.write_delays_s
+        assert delays_s == {b"a": 60, b"b": 60}
+        delays_s[b"a"] = 0.001
 
-        reader.send("MGET busy-x busy-y")
-        (counts,) = await reader.replies()
+        reader.send("GET b")
+        delayed.send("SET a 2")
+        other.send("SET c 2")
 
-        assert all(int(count or 0) < 1_000 for count in counts)
-        await until(lambda: not server.gateway.write_delays_s)
-        for writer in writers:
-            writer.connection.connection_lost(None)
-        await until(lambda: len(server.connections) == 1)
+        assert [peer.pipeline.caller.running for peer in peers] == [1, 0, 1]
+        assert await delayed.replies() == [OK]
 
 
 @in_event_loop
-async def test_a_repeated_read_delays_each_write_only_once(cluster):
-    async with unbound_server(cluster) as server:
+async def test_the_delay_of_writes_ends(relay, db):
+    after_reads(relay, lambda key, number: number == 1 and db.put(key, b"1", bucket=BUCKET))
+    async with unbound_server(relay.address) as server:
         peer = Peer(server)
-        server.gateway.write_delays_s[b"a"] = 0.001
 
-        peer.send("SET a 2")
+        peer.send("MGET a b")
 
-        assert (peer.pipeline.caller.running, await peer.replies()) == (0, [OK])
+        assert sorted(*await peer.replies()) == [b"0", b"1"]
+        await until(lambda: not server.gateway.write_delays_s)
 
 
 @pytest.mark.slow
