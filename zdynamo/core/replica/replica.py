@@ -259,8 +259,24 @@ class Replica:
         old = olds[0] if olds else NO_VALUE
         if new.tombstone or old.tombstone or len(olds) > 1 or not old.dot[1] or old.expires_ms < 0:
             return self.stage(key, birth, record, local), None
+        return self._stage_successor(key, birth, record, local, new.time, old.expires_ms, new.expires_ms)
+
+    def stage_elements(
+        self, key: bytes, birth: int, record: Record, local: StoredRecord
+    ) -> tuple[bytes, Succession | None]:
+        """Stage a counter, set or map like `stage_successor`. Only a deleted or emptied one has no `Succession`."""
+        dead_at_ms = self.buckets.type_of_key(key).dead_at_ms
+        old_ms, new_ms = dead_at_ms(local.record) if local.encoded else None, dead_at_ms(record)
+        if 0 in (old_ms, new_ms):
+            return self.stage(key, birth, record, local), None
+        time = max([sibling.time for sibling in record.siblings])
+        return self._stage_successor(key, birth, record, local, time, old_ms or 0, new_ms or 0)
+
+    def _stage_successor(
+        self, key: bytes, birth: int, record: Record, local: StoredRecord, time: int, old_ms: int, new_ms: int
+    ) -> tuple[bytes, Succession]:
         encoded, tree = encode_record(record), self.partitions[key[0] << 8 | key[1]].tree
-        succession = succession_of(key, local.encoded, encoded, new.time, old.expires_ms, new.expires_ms)
+        succession = succession_of(key, local.encoded, encoded, time, old_ms, new_ms)
         self._write_successor(key, birth.to_bytes(BIRTH_BYTES) + encoded, len(local.encoded), tree, succession)
         return encoded, succession
 
