@@ -40,7 +40,7 @@ def test_a_small_bucket_needs_one_request_per_128_partitions(consistency):
     assert listings(cluster) - before == 2
     with db.watch(prefix="07", bucket="small") as watch:
         assert next(iter(watch)).key == b"07"
-    assert listings(cluster) - before == 2 + 2 + 1
+    assert listings(cluster) - before == 2 + 2
 
 
 def test_a_partition_whose_owners_differ_is_listed_separately():

@@ -10,7 +10,7 @@ As in a direct read, the other voters normally respond with only a digest, and s
 
 from collections.abc import Iterable
 
-from msgspec import msgpack
+from msgspec import DecodeError, msgpack
 
 from zdynamo.core.events import Effect, Send
 from zdynamo.core.linearizable import commands
@@ -18,8 +18,8 @@ from zdynamo.core.linearizable.requests import NO_QUORUMS
 from zdynamo.core.listing.base import DOUBTFUL, Entries, Listing, Listings, Lists
 from zdynamo.core.listing.pages import KeyRange, is_hidden, read_page
 from zdynamo.core.pending import answer
-from zdynamo.core.records.record import digest_of
-from zdynamo.core.records.register import Register, decode_register
+from zdynamo.core.records.record import decode_stored, digest_of
+from zdynamo.core.records.register import Header, decode_register, header_in
 from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.errors import Malformed
@@ -76,6 +76,8 @@ class RegisterListings(Listings):
         if not self._replica.votes.can_vote(partition.number, self._placement) or partition.state == "quarantining":
             return ReplicaListed(number, False, partition.round, (), b"", last=True)
         page = read_page(self._store, key_range, limit, lambda _, encoded: encoded, self._placement)
+        if page.last and not page.entries:  # As in most partitions of a survey.
+            return ReplicaListed(number, True, partition.round, (), b"", last=True, tombstones=())
         first_term = self._replica.votes.first_vouched_term(partition.number)
         digest = digest_of(msgpack.encode((first_term, page)))
         if digest == known:
@@ -91,9 +93,9 @@ class RegisterListings(Listings):
                 continue
             digest = DOUBTFUL
             try:
-                register = decode_register(encoded)
-            except Malformed:
-                register = Register()
+                register = header_in(decode_stored(encoded))
+            except (Malformed, DecodeError):
+                register = Header()
             if register.stamp and self._replica.vouches_for(register, first_term):
                 if register.version:
                     digest = digest_of(encoded)

@@ -31,6 +31,7 @@ from zdynamo.core.records.record import (
 from zdynamo.core.records.register import (
     RECEIPT_BYTES,
     SEQUENCE_BITS,
+    Header,
     Register,
     decode_register,
     header_in,
@@ -224,7 +225,7 @@ class Replica:
             return register.lease_ms
         return max(0, self._renewed_at_ms.get(key, self._started_at_ms) + register.lease_ms - self.clock.monotonic_ms)
 
-    def vouches_for(self, register: Register, first_term: int) -> bool:
+    def vouches_for(self, register: Header, first_term: int) -> bool:
         """Return True if a register needs no proposal to be read, provided that a majority has it on disk and agrees.
 
         `first_term` is at least the partition's `first_vouched_term`. Only a proposer may decide an expiry.
