@@ -6,7 +6,6 @@ stored. The page's session handler keeps the `Page` alive. Any other caller gets
 """
 
 import inspect
-import traceback
 from collections import deque
 from typing import Any
 from weakref import WeakValueDictionary
@@ -18,7 +17,7 @@ from zdynamo.client.aio import AsyncClient
 from zdynamo.parsing.values import parse_integer
 from zdynamo.protocol.client import ANY_VERSION
 from zdynamo.web.bucket import parse_setting
-from zdynamo.web.fields import CLEARED, Data, Fields
+from zdynamo.web.fields import CLEARED, Fields
 from zdynamo.web.sessions import UNKNOWN_VERSION, Baseline, Sessions, hash_id
 
 __all__ = ["SessionStore"]
@@ -85,22 +84,25 @@ class SessionStore(starsessions.SessionStore):
         if handler and handler.metadata is None:  # The handler is loading.
             handler.__class__ = PageHandler
             handler.page = self._pages[page_id] = Page(baseline)
-            baseline = baseline._replace(value=b"")  # Serializing it with the session would slow down every page.
-        data.setdefault(METADATA, {})["zdynamo"] = baseline._asdict() | {"value": baseline.value.hex(), "page": page_id}
+            value = ""  # Serializing it with the session would slow down every page.
+        else:
+            value = baseline.value.hex()
+        data.setdefault(METADATA, {})["zdynamo"] = [page_id, id_hash, baseline.version, baseline.expires_ms, value]
         return self._serializer.serialize(data)
 
     async def write(self, session_id: str, data: bytes, lifetime: int, ttl: int) -> str:
         session = self._serializer.deserialize(data)
         metadata = session[METADATA] = session.pop(METADATA, {})  # Last, as an unchanged page passes it.
         metadata.pop("last_access", None)  # Every load replaces it, so it would only make every page a change.
-        page = self._page_for(metadata.pop("zdynamo", None), session_id)
+        id_hash = hash_id(session_id)
+        page = self._page_for(metadata.pop("zdynamo", None), id_hash)
         page.assigned.discard(METADATA)  # The handler assigns it for every save.
         baseline = page.baseline
         is_merged = False
         unmerged = dict(session)
-        if baseline.id_hash != hash_id(session_id):  # The page has regenerated its ID.
+        if baseline.id_hash != id_hash:  # The page has regenerated its ID.
             is_merged = await self._sessions.client._run(self._sessions.take(baseline, session, page.assigned))
-            baseline = Baseline(hash_id(session_id), ANY_VERSION)
+            baseline = Baseline(id_hash, ANY_VERSION)
         elif not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
             session_id = starsessions.generate_session_id()
             baseline = Baseline(hash_id(session_id))
@@ -126,14 +128,14 @@ class SessionStore(starsessions.SessionStore):
                 return
         await self._sessions.client._run(self._sessions.delete(hash_id(session_id)))
 
-    def _page_for(self, loaded: Data | None, session_id: str) -> Page:
+    def _page_for(self, loaded: list[Any] | None, id_hash: str) -> Page:
         """Return the page that `read` has named in the metadata. Without a `read`, the write is unconditional."""
         if loaded is None:
-            return Page(Baseline(hash_id(session_id), ANY_VERSION))
-        page_id = loaded.pop("page")
+            return Page(Baseline(id_hash, ANY_VERSION))
+        page_id, loaded_hash, version, expires_ms, value = loaded
         page = self._pages.get(page_id)
-        if page is None or page.baseline.id_hash != hash_id(session_id) == loaded["id_hash"]:  # An ID never returns.
-            page = self._pages[page_id] = Page(Baseline(**loaded | {"value": bytes.fromhex(loaded["value"])}))
+        if page is None or page.baseline.id_hash != id_hash == loaded_hash:  # An ID never returns.
+            page = self._pages[page_id] = Page(Baseline(loaded_hash, version, bytes.fromhex(value), expires_ms))
             self._direct_pages.append(page)
         return page
 
@@ -144,5 +146,8 @@ def _calling_handler() -> Any:
     starsessions passes a store nothing that identifies the page. A context variable could not do so, because
     middleware such as `BaseHTTPMiddleware` lets the endpoint load its session in another task.
     """
-    callers = (frame.f_locals.get("self") for frame, _ in traceback.walk_stack(inspect.currentframe().f_back))  # type: ignore[union-attr]
-    return next((each for each in callers if isinstance(each, SessionHandler)), None)
+    frame = inspect.currentframe()
+    while frame := frame and frame.f_back:
+        if isinstance(caller := frame.f_locals.get("self"), SessionHandler):
+            return caller
+    return None
