@@ -381,6 +381,8 @@ class Replica:
         self.clock.observe(ballot.written_ms << 16)
         if self.succeed(ballot):
             self.store.syncs.request_for_vote(key)
+            if ballot.has_lease:
+                self._renewed_at_ms[key] = self.clock.monotonic_ms
             return ""
         if self.partitions.of(key).is_stale_round(ballot.round):
             return "stale round"
