@@ -15,8 +15,8 @@ from zdynamo.testkit import simulate
 PARTITIONS = 4
 
 
-def omitted_partitions(client, bucket="default"):
-    request = SurveyKeys(UNSENT, "", 0, bucket, 0)
+def omitted_partitions(client, bucket="default", limit=0):
+    request = SurveyKeys(UNSENT, "", 0, bucket, 0, limit=limit)
     surveyed = client._wait(Call(request, read=lambda response: dict(response.partitions), deadline_ms=5_000))
     return set(range(PARTITIONS)) - surveyed.keys()
 
@@ -41,6 +41,15 @@ def test_a_small_bucket_needs_one_request_per_128_partitions(consistency):
     with db.watch(prefix="07", bucket="small") as watch:
         assert next(iter(watch)).key == b"07"
     assert listings(cluster) - before == 2 + 2
+
+
+def test_a_survey_ends_before_the_partition_that_exceeds_its_limit():
+    cluster = simulate(partitions=PARTITIONS)
+    db = cluster.client()
+    db.put_many({f"key{number}": 1 for number in range(40)})
+    cluster.run(500)
+
+    assert [omitted_partitions(db, limit=limit) for limit in (0, 40, 39)] == [set(), set(), {PARTITIONS - 1}]
 
 
 def test_a_partition_whose_owners_differ_is_listed_separately():

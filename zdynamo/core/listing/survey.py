@@ -57,7 +57,9 @@ class Surveys(Service, Handler):
         peers = placement.others_up(placement.layout_members)
         survey.waiting = {placement.me, *peers}
         self._pending.add(survey, self)
-        message = SurveyReplica(survey.number, placement.layout, request.bucket, request.partition, request.prefix)
+        message = SurveyReplica(
+            survey.number, placement.layout, request.bucket, request.partition, request.prefix, request.limit
+        )
         local = ReplicaSurveyed(survey.number, self._list_locally(message))
         effects = self.on_response(placement.me, local, survey)
         return effects or [Send(peer, message) for peer in peers]
@@ -100,7 +102,7 @@ class Surveys(Service, Handler):
             for key, stored in self._store.scan(key_range.start, key_range.end):
                 records += 1
                 size += len(key) + len(stored)
-                if records > SCAN_RECORDS or size > SCAN_BYTES:
+                if records > SCAN_RECORDS or 0 < message.limit < records or size > SCAN_BYTES:
                     return tuple(lists)
             lists.append((partition, listings.list_locally(message.request, key_range, SCAN_RECORDS)))
         return tuple(lists)
