@@ -1,17 +1,17 @@
-"""Drafts: the private copies of collections that commands change in place.
+"""Drafts: collections that commands change in place. A draft shares its elements until its first change.
 
 A draft tracks its stored size, so the cost of a command follows the number of elements that it touches. A change that
 would exceed the size limit raises Refusal before it modifies anything.
 
-A collection is one value, which a batch decodes and encodes once. A key per element would need transactions across
-keys.
+A collection is one value, which a batch decodes and encodes at most once. A key per element would need transactions
+across keys.
 """
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Mapping, Sequence, Sized
 from functools import cached_property
 from operator import itemgetter
-from typing import ClassVar, Generic, TypeAlias, TypeVar
+from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 
 import msgspec
 
@@ -30,7 +30,9 @@ _encode = msgspec.msgpack.Encoder().encode
 class SortedSet(tuple[Pair, ...]):
     """Pairs of a member and its score, ordered by score and then member. No score is NaN."""
 
-    __slots__ = ()
+    @cached_property
+    def scores(self) -> dict[bytes, float]:
+        return dict(self)
 
     @classmethod
     def from_scores(cls, scores: Mapping[bytes, float]) -> "SortedSet":
@@ -50,9 +52,11 @@ class Draft(Generic[Elements]):
     """A collection and its stored size. Commands read `elements`, but change them only through methods."""
 
     TYPE_NAME: ClassVar[bytes]
+    MUTABLE: ClassVar[type]  # The type of `elements` after the first change.
 
-    def __init__(self, elements: Elements) -> None:
-        self.elements = elements
+    def __init__(self, collection: Any = ()) -> None:
+        self.elements: Elements = collection or self.MUTABLE()
+        self._is_shared = bool(collection)
         self.visited = 0  # The number of elements that commands have searched or listed.
 
     def __len__(self) -> int:
@@ -72,13 +76,19 @@ class Draft(Generic[Elements]):
         return self.elements
 
     def _resize(self, *, added: Sized = (), removed: Sized = ()) -> None:
-        """Account for a change before it is made. Other clients can store oversized collections, which may shrink."""
+        """Prepare for a change. Other clients can store oversized collections, which may shrink."""
         count = len(self)
         size = self.size_bytes + _content_bytes(added) - _content_bytes(removed)
         size += _header_bytes(count + len(added) - len(removed)) - _header_bytes(count)
         if size > max(COLLECTION_BYTES_MAX, self.size_bytes):
             raise too_large(self.TYPE_NAME, size, COLLECTION_BYTES_MAX)
         self.size_bytes = size
+        if self._is_shared:
+            self._unshare()
+
+    def _unshare(self) -> None:
+        self.elements = self.MUTABLE(self.elements)
+        self._is_shared = False
 
 
 def _content_bytes(elements: Sized) -> int:
@@ -92,9 +102,7 @@ def _header_bytes(count: int) -> int:
 
 class HashDraft(Draft[dict[bytes, bytes]]):
     TYPE_NAME = b"hash"
-
-    def __init__(self, fields: Mapping[bytes, bytes] | None = None) -> None:
-        super().__init__(dict(fields or {}))
+    MUTABLE = dict
 
     def freeze(self) -> Collection:
         return self.visit_all().copy()
@@ -120,16 +128,14 @@ class HashDraft(Draft[dict[bytes, bytes]]):
 
 class ListDraft(Draft[list[bytes]]):
     TYPE_NAME = b"list"
-
-    def __init__(self, items: Iterable[bytes] = ()) -> None:
-        super().__init__(list(items))
+    MUTABLE = list
 
     def freeze(self) -> Collection:
         return tuple(self.visit_all())
 
     def splice(self, start: int, stop: int, added: Sequence[bytes] = ()) -> list[bytes]:
         """Replace the items of a slice with `added`, and return the old ones."""
-        removed = self.elements[start:stop]
+        removed = list(self.elements[start:stop])
         self._resize(added=added, removed=removed)
         self.elements[start:stop] = added
         return removed
@@ -137,9 +143,7 @@ class ListDraft(Draft[list[bytes]]):
 
 class SetDraft(Draft[set[bytes]]):
     TYPE_NAME = b"set"
-
-    def __init__(self, members: Iterable[bytes] = ()) -> None:
-        super().__init__(set(members))
+    MUTABLE = set
 
     def freeze(self) -> Collection:
         return frozenset(self.visit_all())
@@ -161,16 +165,21 @@ class SetDraft(Draft[set[bytes]]):
 
 class SortedSetDraft(Draft[list[Pair]]):
     TYPE_NAME = b"zset"
-
-    def __init__(self, ordered_pairs: Iterable[Pair] = ()) -> None:
-        super().__init__(list(ordered_pairs))
+    MUTABLE = list
 
     @cached_property
     def scores(self) -> dict[bytes, float]:
-        return dict(self.elements)
+        return self.elements.scores if isinstance(self.elements, SortedSet) else dict(self.elements)
 
     def freeze(self) -> Collection:
-        return SortedSet(self.visit_all())
+        frozen = SortedSet(self.visit_all())
+        frozen.scores = self.scores
+        self._is_shared = True
+        return frozen
+
+    def _unshare(self) -> None:
+        self.scores = self.scores.copy()
+        super()._unshare()
 
     def rank(self, pair: Pair) -> int:
         return bisect_left(self.elements, _by_score(pair), key=_by_score)
@@ -185,7 +194,7 @@ class SortedSetDraft(Draft[list[Pair]]):
 
     def remove_ranks(self, start: int, stop: int) -> list[Pair]:
         """Remove and return the pairs of a slice."""
-        removed = self.elements[start:stop]
+        removed = list(self.elements[start:stop])
         self._resize(removed=removed)
         for member, _ in removed:
             del self.scores[member]
@@ -194,9 +203,9 @@ class SortedSetDraft(Draft[list[Pair]]):
 
     def _replace(self, distinct_members: Iterable[bytes], added: list[Pair]) -> int:
         """Remove members and then add pairs. Return the number of members that existed."""
-        scores = self.scores
-        removed = [(member, scores[member]) for member in distinct_members if member in scores]
+        removed = [(member, self.scores[member]) for member in distinct_members if member in self.scores]
         self._resize(added=added, removed=removed)
+        scores = self.scores
         for member, _ in removed:
             del scores[member]
         scores.update(added)

@@ -22,11 +22,12 @@ from zdynamo.gateway.redis_metrics import Metrics
 from zdynamo.protocol.client import ConditionFailed, Found, Get, Mutate, Mutated, WrongType
 from zdynamo.redis.commands import Operation, State, Workspace
 from zdynamo.redis.commands.expiry import uses_clock
+from zdynamo.redis.database.cache import CollectionCache
 from zdynamo.redis.database.clock import ClusterClock
 from zdynamo.redis.database.failures import error_in, failure_of, is_invalid, report_bug
 from zdynamo.redis.database.hot_keys import HotKeys
 from zdynamo.redis.database.native import native_write
-from zdynamo.redis.database.requests import Condition, Target, state_in
+from zdynamo.redis.database.requests import Condition, Target
 from zdynamo.redis.database.streaks import Streaks
 from zdynamo.redis.replies import CommandError, Reply
 from zdynamo.system import monotonic
@@ -78,6 +79,7 @@ class Context(Struct):
     clock: ClusterClock
     hot_keys: HotKeys
     streaks: Streaks
+    cache: CollectionCache
     # Only keys that have work, which the client's flow control bounds. A key has None while it has only
     # a single command (`single.py`).
     queues: "dict[Target, KeyQueue | None]"
@@ -187,7 +189,7 @@ class KeyQueue:
 
     def _read_and_write(self) -> Steps:
         outcome = yield self._target.read()
-        current, state = self._target.condition_in(outcome), state_in(outcome)
+        current, state = self._target.condition_in(outcome), self._context.cache.state_in(self._target, outcome)
         now_ms = time_for(outcome, self._context.clock)
         workspace = Workspace(state, now_ms)
         jobs = _finish_reads(self._batch, workspace, current)
@@ -207,11 +209,13 @@ class KeyQueue:
         if after is not state:
             if self._is_overdue(jobs[0], monotonic.now_ms()):  # The job fails when it returns to the queue.
                 return
-            outcome = yield from self._write(self._target.write(after, *current, state))
+            request = self._target.write(after, *current, state)
+            outcome = yield from self._write(request)
             if isinstance(outcome, ConditionFailed):
                 return (yield from self._back_off())
             if not isinstance(outcome, Mutated):
                 return _fail_writes(jobs, outcome)
+            self._context.cache.add(self._target, request, after)
         self._conflicts = 0
         _finish(jobs, replies)
         return self._extend_streak()

@@ -16,7 +16,7 @@ from zdynamo.redis.commands.expiry import uses_clock
 from zdynamo.redis.database.failures import check_write_right, error_in, failure_of, report_bug
 from zdynamo.redis.database.key_queue import Context, time_for
 from zdynamo.redis.database.native import INCREMENTS, NativeWrite, native_write
-from zdynamo.redis.database.requests import Target, state_in
+from zdynamo.redis.database.requests import Target
 from zdynamo.redis.replies import CommandError, Reply
 
 OnResult = Callable[["Reply | CommandError"], None]
@@ -58,7 +58,8 @@ class Single(Struct):
         try:
             if self.native is None:
                 target.version_in(outcome)
-                result = apply(self.operation, state_in(outcome), time_for(outcome, context.clock))[1]
+                state = context.cache.state_in(target, outcome)
+                result = apply(self.operation, state, time_for(outcome, context.clock))[1]
             else:
                 result = self._result_of_write(self.native, outcome)
         except CommandError as failure:
