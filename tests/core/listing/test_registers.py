@@ -236,6 +236,15 @@ def test_a_page_omits_the_values_that_exceed_its_allowance():
     assert (page.keys, list(values_of(page))) == ((b"1", b"2", b"3"), [b"1", b"3"])
 
 
+def test_a_page_reports_the_rest_of_a_lease_as_a_get_does():
+    owners = Owners()
+    owners.run(owners.put("a", b"v", ttl_ms=60_000, is_lease=True), "abc")
+
+    ((_, found),) = unread(owners, "ab").found
+
+    assert found.lease_left_ms == owners.run(owners.get("a"), "ab").lease_left_ms > 0
+
+
 def test_a_value_with_an_expiry_time_is_listed_only_by_a_trusted_clock():
     owners = Owners()
     owners.run(owners.put("a", b"v", ttl_ms=60_000), "abc")

@@ -53,7 +53,8 @@ class RegisterListings(Listings):
         return True  # Votes count only under one layout number.
 
     def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
-        return commands.read(decode_register(encoded), key, request)
+        register = decode_register(encoded)
+        return commands.read(register, key, request, self._replica.lease_left_ms(key, register))
 
     def _query(self, listing: Listing) -> list[Effect]:
         request = listing.request
