@@ -141,9 +141,10 @@ class StarletteSite(Site):
     is_rolling = True
     request = ContextVar("request")  # Pages can overlap.
 
-    def page(self, cookie, view):
+    def page(self, cookie, view, before_load=lambda request: None):
         async def respond(request):
             self.request.set(request)
+            before_load(request)
             await asyncio.create_task(starsessions.load_session(request))  # As behind `BaseHTTPMiddleware`.
             await asyncio.to_thread(view, request.session)
             return Response()

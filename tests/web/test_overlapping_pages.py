@@ -6,6 +6,7 @@ import json
 import pickle
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import permutations
 from threading import Barrier
 
 import pytest
@@ -165,12 +166,20 @@ def test_many_concurrent_pages_all_keep_their_fields(framework, cluster):
     assert site.read(cookie).keys() == {"user", *names}
 
 
-def test_flask_keeps_the_field_of_another_page_when_it_removes_its_last(cluster):
-    site = FlaskSite(cluster)
+@pytest.mark.parametrize(("slow", "fast"), list(permutations([remove("message"), assign(user=7)])))
+def test_removing_the_last_field_keeps_the_field_of_another_page(site, slow, fast):
+    cookie, _ = overlap(site, slow, fast, data={"message": "Hello"})
 
-    _, cookie = overlap(site, remove("message"), assign(city="Oslo"), data={"message": "Hello"})
+    assert site.read(cookie) == {"user": 7}
 
-    assert site.read(cookie) == {"city": "Oslo"}
+
+def test_starlette_ends_an_id_that_is_replaced_before_the_session_is_loaded(cluster):
+    site = StarletteSite(cluster)
+    old = site.write(user=7).cookie
+
+    new = site.page(old, assign(message="Goodbye"), before_load=starsessions.regenerate_session_id).cookie
+
+    assert (site.read(old), site.read(new)) == ({}, {"message": "Goodbye"})
 
 
 def test_django_keeps_the_lifetime_that_another_page_has_set(cluster):

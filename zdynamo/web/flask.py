@@ -73,15 +73,19 @@ class SessionInterface(ServerSideSessionInterface):
         if session is None or session.has_failed:
             return
         try:
-            # Data that follows a logout gets a new ID. So do the fields of other pages, if this one removed its last.
-            is_ending = CLEARED in session.assigned or (session.modified and not session)
-            if is_ending and session.baseline_for(self._get_store_id(session.sid)).version:
-                self.regenerate(session)
+            store_id = self._get_store_id(session.sid)
+            if CLEARED in session.assigned and session.baseline_for(store_id).version:
+                self.regenerate(session)  # Data that follows a logout gets a new ID.
                 if not session:  # Flask-Session would send another request, for an ID that was never stored.
                     domain = self.get_cookie_domain(app)
                     response.delete_cookie(self.get_cookie_name(app), domain=domain, path=self.get_cookie_path(app))
                     response.vary.add("Cookie")
                     return
+            elif session.modified and not session and session.baseline_for(store_id).version:
+                # Flask-Session would delete the session, and with it the changes of other pages.
+                self._upsert_session(app.permanent_session_lifetime, session, store_id)
+                response.vary.add("Cookie")
+                return
             super().save_session(app, session, response)
             session.assigned.clear()
         except ZdynamoError:

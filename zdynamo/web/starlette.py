@@ -39,6 +39,11 @@ class PageHandler(SessionHandler):
 
     page: Page
 
+    @property
+    def is_empty(self) -> bool:
+        """False if the page has merely removed its last field: a deletion would lose the changes of other pages."""
+        return super().is_empty and (self.initially_empty or CLEARED in self.page.assigned)
+
     def __setattr__(self, name: str, value: Any) -> None:
         super().__setattr__(name, value)
         if name == "initially_empty":  # The last step of `load`, which has filled a plain dict.
@@ -85,6 +90,10 @@ class SessionStore(starsessions.SessionStore):
             handler.__class__ = PageHandler
             handler.page = self._pages[page_id] = Page(baseline)
             value = ""  # Serializing it with the session would slow down every page.
+            cookies = handler.connection.cookies.values()
+            if not loaded and session_id not in cookies:  # The page has regenerated its ID before this load.
+                for cookie in cookies:  # Only the middleware knows which cookie has the former ID.
+                    await self._sessions.client._run(self._sessions.delete(hash_id(cookie)))
         else:
             value = baseline.value.hex()
         data.setdefault(METADATA, {})["zdynamo"] = [page_id, id_hash, baseline.version, baseline.expires_ms, value]

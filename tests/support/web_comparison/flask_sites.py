@@ -32,7 +32,7 @@ class Reference(RedisSessionInterface):
 
     def open_session(self, app, request):
         session = super().open_session(app, request)
-        if session:
+        if self.stored(session) is not None:
             session.stored_sid = session.sid
             self.history.record(session.sid, session)
         return session
@@ -51,9 +51,11 @@ class Reference(RedisSessionInterface):
 
     def save_session(self, app, session, response):
         is_emptied = session.modified and not session and session.sid == session.stored_sid
-        if is_emptied and "last-field" in self.rules:
-            self.regenerate(session)
-        if not session:
+        if is_emptied and session.sid != session.cleared_sid and "last-field" in self.rules:
+            self._upsert_session(app.permanent_session_lifetime, session, self._get_store_id(session.sid))
+            assigned.get().clear()
+            return
+        if is_emptied:
             session.cleared_sid = session.stored_sid
         elif session.sid == session.cleared_sid and "data-after-clear" in self.rules:
             self.regenerate(session)

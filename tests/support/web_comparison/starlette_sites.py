@@ -136,6 +136,9 @@ class StarletteSite(SessionSite):
             await starsessions.load_session(request)
             handler.set(starsessions.get_session_handler(request))
             view(request.session)
+            is_emptied = not (request.session or handler.get().initially_empty or EVERY_FIELD in assigned.get())
+            if is_emptied and not self.cluster and "last-field" in self.rules:
+                request.session["__metadata__"] = handler.get().metadata
             await send({"type": "http.response.start", "status": 200, "headers": []})
 
         async def send(message):
