@@ -72,6 +72,7 @@ RARE_SEQUENCES = {
     "logout between two saves": [LOGIN, Page("flash", "save", Page("log out"), "add item"), READ],
     "unchanged during a change": [LOGIN, Wait(0.5), Page("read", Page("add item")), READ],
     "new ID beside a login": [Page("read", LOGIN, "new ID"), READ],
+    "logout after another page changes the ID": [LOGIN, Page("remove user", Page("new ID")), READ],
 }
 
 

@@ -150,6 +150,26 @@ def test_a_slow_page_does_not_restore_a_replaced_id(site):
     assert site.read(cookie) == {}
 
 
+@pytest.mark.parametrize("data", [LOADED, {"user": 7}])
+def test_a_logout_never_appears_to_succeed_while_the_browser_keeps_a_new_id(site, data):
+    def log_out(session):
+        session.pop("user")
+        cookies.append(site.page(cookies[0], site.regenerate_id).cookie)
+
+    cookies = [site.write(**data).cookie]
+    page = site.page(cookies[0], log_out)
+
+    assert page.status == 400 or site.read(cookies[1] if page.cookie is None else page.cookie) == {}
+
+
+def test_flask_keeps_the_cookie_of_a_login_while_a_page_shows_flashed_messages(cluster):
+    site = FlaskSite(cluster)
+
+    _, cookie = overlap(site, remove("_flashes"), site.regenerate_id, data=LOADED | {"_flashes": [["info", "Hello"]]})
+
+    assert cookie is None
+
+
 @pytest.mark.parametrize("framework", [FlaskSite, StarletteSite])
 def test_many_concurrent_pages_all_keep_their_fields(framework, cluster):
     def page(name):
@@ -194,6 +214,20 @@ def test_starlette_keeps_the_lifetime_that_another_page_has_set(cluster):
 
     overlap(site, add_milk, lambda _: starsessions.get_session_metadata(site.request.get()).update(lifetime=600))
 
+    assert ttl_s(cluster) == pytest.approx(600, rel=0.1)
+
+
+def test_a_page_whose_lifetime_has_ended_saves_into_an_extended_session(cluster):
+    site = DjangoSite(cluster)
+    cookie = site.write(**LOADED).cookie
+
+    def view(session):
+        add_milk(session)
+        site.page(cookie, lambda other: other.set_expiry(600))
+        session.get_expiry_age = lambda: 0  # The date that it loaded has passed.
+
+    assert site.page(cookie, view).status == 200
+    assert site.read(cookie)["cart"] == ["tea", "milk"]
     assert ttl_s(cluster) == pytest.approx(600, rel=0.1)
 
 

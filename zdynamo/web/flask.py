@@ -17,6 +17,7 @@ from zdynamo.web.sessions import Baseline, Sessions, hash_id
 __all__ = ["SessionInterface"]
 
 PERMANENT = "_permanent"  # The field of `session.permanent`.
+FLASHES = "_flashes"  # Any page can remove this field, by showing the messages.
 
 
 class Session(ServerSideSession, Fields):
@@ -77,16 +78,16 @@ class SessionInterface(ServerSideSessionInterface):
             if CLEARED in session.assigned and session.baseline_for(store_id).version:
                 self.regenerate(session)  # Data that follows a logout gets a new ID.
                 if not session:  # Flask-Session would send another request, for an ID that was never stored.
-                    domain = self.get_cookie_domain(app)
-                    response.delete_cookie(self.get_cookie_name(app), domain=domain, path=self.get_cookie_path(app))
-                    response.vary.add("Cookie")
-                    return
-            elif session.modified and not session and session.baseline_for(store_id).version:
+                    return self._delete_cookie(app, response)
+            if session.modified and not session and session.baseline_for(store_id).version:
                 # Flask-Session would delete the session, and with it the changes of other pages.
                 self._upsert_session(app.permanent_session_lifetime, session, store_id)
                 response.vary.add("Cookie")
-                return
-            super().save_session(app, session, response)
+            else:
+                super().save_session(app, session, response)
+            # A discarded removal may be a logout, and another page may have moved the login to a new ID.
+            if session.is_deleted and session.baseline.version and self._has_removed_field(session):
+                self._delete_cookie(app, response)
             session.assigned.clear()
         except ZdynamoError:
             session.has_failed = True
@@ -105,6 +106,14 @@ class SessionInterface(ServerSideSessionInterface):
     def should_set_cookie(self, app: Flask, session: Session) -> bool:
         """Exclude a deleted session, whose ID would replace the one from a concurrent login."""
         return not session.is_deleted and super().should_set_cookie(app, session)
+
+    def _has_removed_field(self, session: Session) -> bool:
+        return bool(self._decode(session.baseline.value).keys() - {*session, FLASHES})
+
+    def _delete_cookie(self, app: Flask, response: Response) -> None:
+        domain = self.get_cookie_domain(app)
+        response.delete_cookie(self.get_cookie_name(app), domain=domain, path=self.get_cookie_path(app))
+        response.vary.add("Cookie")
 
     def _retrieve_session_data(self, store_id: str) -> tuple[Data, Baseline] | None:
         return self._sessions.client._run(self._sessions.load(hash_id(store_id)))

@@ -189,6 +189,9 @@ class PageHistory:
     def is_changed(self, session_id, data):
         return self._encode(data) != self._data.get(session_id)
 
+    def has_removed_field(self, session_id, data):
+        return session_id in self._data and bool(self._decode(self._data[session_id]).keys() - data.keys())
+
     def would_recreate(self, session_id, *, is_stored):
         return session_id in self._data and not is_stored and "deleted-session" in self._rules
 

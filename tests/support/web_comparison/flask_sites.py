@@ -50,6 +50,11 @@ class Reference(RedisSessionInterface):
         super().regenerate(session)
 
     def save_session(self, app, session, response):
+        self.store(app, session, response)
+        if session.is_discarded and self.history.has_removed_field(session.sid, session):
+            response.delete_cookie(self.get_cookie_name(app))
+
+    def store(self, app, session, response):
         is_emptied = session.modified and not session and session.sid == session.stored_sid
         if is_emptied and session.sid != session.cleared_sid and "last-field" in self.rules:
             self._upsert_session(app.permanent_session_lifetime, session, self._get_store_id(session.sid))
