@@ -41,8 +41,9 @@ class TimeFormat(Struct, frozen=True):
 EX, PX = TimeFormat(1000, is_relative=True), TimeFormat(1, is_relative=True)
 EXAT, PXAT = TimeFormat(1000, is_relative=False), TimeFormat(1, is_relative=False)
 TIME_OPTIONS = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
-# TAKE waits for the time on behalf of the step after it, which discards a value that has expired.
-_TIMED_COMMANDS = {b"expireat", b"pexpireat", b"ttl", b"pttl", TAKE}
+# TAKE waits for the time on behalf of the step after it, which discards a value that has expired. EXPIRETIME can report
+# the end of a duration from its own batch.
+_TIMED_COMMANDS = {b"expireat", b"pexpireat", b"expiretime", b"pexpiretime", b"ttl", b"pttl", TAKE}
 _TIMED_OPTIONS = {b"exat", b"pxat", b"gt", b"lt"}
 _COMMANDS_WITH_OPTIONS = {b"set", b"getex", b"expire", b"pexpire"}
 
