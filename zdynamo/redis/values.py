@@ -8,11 +8,11 @@ import msgspec
 from zdynamo.admin.json_values import json_text
 from zdynamo.client.values import MSGPACK, REDIS_SET, REDIS_SORTED_SET, decode_value, redis_type_of
 from zdynamo.errors import Malformed
+from zdynamo.protocol.client import PACKED_TYPES
 from zdynamo.redis.commands import Entry, SortedSet
 from zdynamo.redis.commands.drafts import Collection
 
 _pack = msgspec.msgpack.encode
-_PACKED_TYPES = {MSGPACK, REDIS_SET, REDIS_SORTED_SET}
 _COLLECTIONS: dict[str, Callable[[Any], Collection]] = {
     "hash": dict,
     "list": tuple,
@@ -23,7 +23,7 @@ _COLLECTIONS: dict[str, Callable[[Any], Collection]] = {
 
 def entry_of(content_type: str, data: bytes, expires_ms: int) -> Entry:
     """Convert a stored value to an entry. A value that is not a collection of Redis, or is unreadable, is a string."""
-    if content_type not in _PACKED_TYPES:
+    if content_type not in PACKED_TYPES:
         return Entry(data, expires_ms, content_type)
     try:
         value = decode_value(content_type, data)

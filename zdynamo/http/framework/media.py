@@ -18,8 +18,6 @@ from zdynamo.client.values import (
     BIGGER,
     MSGPACK,
     OCTETS,
-    REDIS_SET,
-    REDIS_SORTED_SET,
     TEXT,
     check_nesting,
     decode_value,
@@ -35,10 +33,9 @@ from zdynamo.http.framework.documents import (
 )
 from zdynamo.http.framework.problems import Problem, malformed, with_position
 from zdynamo.http.framework.responses import JSON
-from zdynamo.protocol.client import SiblingValue
+from zdynamo.protocol.client import PACKED_TYPES, SiblingValue
 
 OCTET_STREAM = "application/octet-stream"
-PACKED_TYPES = (MSGPACK, REDIS_SET, REDIS_SORTED_SET)  # The types whose stored bytes are MessagePack.
 TYPE_BYTES_MAX = 255
 MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+([ \t]*;[\x20-\x7e]*)?", re.ASCII)
 QUALITY = re.compile(r"[01](\.[0-9]{0,3})?|\.[0-9]{1,3}")  # Java's HttpURLConnection omits the leading zero.

@@ -306,7 +306,11 @@ class Pipeline:
             self._finish(job, step)
 
     def _take_plan(self, job: Job, step: Plan | Conditional) -> None:
-        """Start a plan, or make it wait for its turn. Raises: CommandError if it must not run."""
+        """Start a plan, or make it wait. A plan that waits returns here once its job is the first.
+
+        Raises:
+            CommandError: The plan writes several keys, or follows a failed command.
+        """
         planned, condition = (step, None) if isinstance(step, Plan) else (step.plan, step.condition)
         fanout, settings = Fanout(self.session, planned, condition), self._gateway.settings
         if settings.strict:
@@ -321,8 +325,9 @@ class Pipeline:
                     return self._take(job, Barrier(lambda: step))
                 job.read, job.barrier = planned, Barrier(self._join_reads)
                 return
+            # A write waits while a snapshot of its key is repeated. A job that has a task has already waited.
             if fanout.writes and not job.task and (delay_s := self._gateway.write_delays_s.get(min(keys))):
-                return self._take(job, Barrier(partial(asyncio.sleep, delay_s, step)))  # The task is its only delay.
+                return self._take(job, Barrier(partial(asyncio.sleep, delay_s, step)))
             if len(keys) > 1:
                 fanout = Snapshot(self.session, planned, retry_ms=0 if job.joined else settings.timeout_ms)
             self._key = keys.pop() if len(keys) == 1 and job is self._jobs[-1] else b""
