@@ -23,6 +23,7 @@ from zdynamo.web.sessions import UNKNOWN_VERSION, Baseline, Sessions, hash_id
 __all__ = ["SessionStore"]
 
 METADATA = "__metadata__"
+FORMER_IDS_MAX = 16  # Further cookies that look like session IDs are ignored.
 DIRECT_PAGES_MAX = 10_000  # Beyond this, the oldest caller without a handler falls back to the baseline of its `read`.
 
 
@@ -92,7 +93,8 @@ class SessionStore(starsessions.SessionStore):
             value = ""  # Serializing it with the session would slow down every page.
             cookies = handler.connection.cookies.values()
             if not loaded and session_id not in cookies:  # The page has regenerated its ID before this load.
-                for cookie in cookies:  # Only the middleware knows which cookie has the former ID.
+                # Only the middleware knows which cookie has the former ID.
+                for cookie in [each for each in cookies if len(each) == len(session_id)][:FORMER_IDS_MAX]:
                     await self._sessions.client._run(self._sessions.delete(hash_id(cookie)))
         else:
             value = baseline.value.hex()
