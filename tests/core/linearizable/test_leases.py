@@ -117,6 +117,28 @@ def test_the_lease_of_a_redis_lock_is_exactly_its_ttl(renewals, step_ms):
     assert_ends_after(owners, TTL_MS, "abc")
 
 
+@pytest.mark.parametrize("among", ["abc", "bc"], ids=["same proposer", "other proposer"])
+def test_a_restart_does_not_prolong_a_redis_lock(among):
+    owners = Owners()
+    change(owners, value=b"hold", ttl_ms=TTL_MS, is_lock=True)
+    change(owners, "append", value=b"er")
+
+    owners.advance(TTL_MS - 1_000)
+    for name in "abc":
+        owners.cut_power(name)
+
+    assert_ends_after(owners, 1_000, among)
+
+
+def test_an_owner_that_learns_of_a_redis_lock_late_does_not_prolong_it():
+    owners = Owners()
+    owners.run(owners.put("a", b"holder", ttl_ms=TTL_MS, is_lock=True), "ab")
+
+    owners.advance(TTL_MS - 1_000)
+
+    assert_ends_after(owners, 1_000, "cb")
+
+
 def test_a_new_ttl_gives_no_lease_to_a_value_without_one():
     owners = Owners()
     change(owners, value=b"session")

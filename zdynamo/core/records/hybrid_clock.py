@@ -36,6 +36,7 @@ class HybridClock:
         self._system_epoch_ms = 0
         self._steady_epoch_ms: int | None = None  # Lags a step forward by `DOUBT_MS`.
         self._ahead_since_ms: int | None = None  # The monotonic time of that step.
+        self._lowest_epoch_ms = TIME_MAX  # Of the trusted times that this process has had.
 
     @property
     def fastest_wall_ms(self) -> int:
@@ -46,6 +47,11 @@ class HybridClock:
     def monotonic_ms(self) -> int:
         """The monotonic time of the last update."""
         return self.safe_wall_ms + self.skew_ms - (self._steady_epoch_ms or 0)
+
+    @property
+    def unstepped_wall_ms(self) -> int:
+        """The wall time without the steps forward that this process has seen."""
+        return min(self.wall_ms, self.monotonic_ms + self._lowest_epoch_ms)
 
     def next(self, above: int = 0) -> int:
         """Return the time for a write that replaces a write made at `above`.
@@ -97,6 +103,8 @@ class HybridClock:
         elif monotonic_ms - self._ahead_since_ms >= DOUBT_MS:
             steady_ms, self._ahead_since_ms = earliest_ms, None
         self._steady_epoch_ms = steady_ms
+        if steady_ms < self._lowest_epoch_ms and self.is_trusted:
+            self._lowest_epoch_ms = steady_ms
         # Without peers to confirm a step forward, reads also wait to see whether the clock steps back.
         wall_ms = monotonic_ms + (earliest_ms if self._epochs_ms else steady_ms)
         if wall_ms < self.wall_ms - self.skew_ms:

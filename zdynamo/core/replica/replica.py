@@ -220,10 +220,19 @@ class Replica:
         return is_due and not self.lease_left_ms(key, register)
 
     def lease_left_ms(self, key: bytes, register: Register) -> int:
-        """Return the rest of a register's lease, or 0 if it has none. A revision counts from when it is stored here."""
-        if not register.lease_ms or decode_register(self.fetch(key)).revision != register.revision:
-            return register.lease_ms
-        return max(0, self._renewed_at_ms.get(key, self._started_at_ms) + register.lease_ms - self.clock.monotonic_ms)
+        """Return the rest of a register's lease, or 0 if it has none. A revision counts from when it is stored here.
+
+        A restart or a late copy therefore prolongs a lease. A Redis lock may be a one-time code or a rate limit, so it
+        outlasts its expiry time only by the steps that this process has seen.
+        """
+        left_ms = register.lease_ms
+        if not left_ms:
+            return 0
+        if decode_register(self.fetch(key)).revision == register.revision:
+            left_ms -= self.clock.monotonic_ms - self._renewed_at_ms.get(key, self._started_at_ms)
+        if register.is_lock:
+            left_ms = min(left_ms, register.expires_ms - self.clock.unstepped_wall_ms)
+        return max(0, left_ms)
 
     def vouches_for(self, register: Header, first_term: int) -> bool:
         """Return True if a register needs no proposal to be read, provided that a majority has it on disk and agrees.

@@ -15,7 +15,7 @@ from zdynamo.redis.values import entry_of, stored_form
 
 NO_EXPIRY = 0  # As in Redis, a key expires only if a command says so. The bucket's default TTL does not apply.
 # A string that is created conditionally, with a duration of at most this, is taken for a lock, and gets a lease. A
-# longer duration gets none, because a restart of a node can prolong a lease by its duration.
+# longer duration gets none, because nodes keep an entry in memory for each lease.
 LOCK_MS_MAX = 3_600_000
 
 
