@@ -168,27 +168,31 @@ class KeyQueue:
     def _attempt(self) -> Steps:
         """Try to execute the batch. Jobs that remain unfinished return to the queue."""
         context, batch = self._context, self._batch
+        writes = any([job.writes for job in batch])  # noqa: C419 - faster
+        may_pause = writes and not self._conflicts
+        if may_pause and (delay_ms := context.hot_keys.delay_ms(self._hash(), context.clock.now_ms())):
+            context.clock.measure()  # The quiet windows of all gateways must coincide.
+            yield delay_ms
+            return
+        is_plain = writes and all([job.condition is None and not job.is_slow for job in batch])  # noqa: C419 - faster
+        read = None
         if timed := [job for job in batch if _must_await_time(job)]:
-            task = yield context.clock.confirm(batch[0].due_ms - monotonic.now_ms())
+            task = asyncio.create_task(context.clock.confirm(batch[0].due_ms - monotonic.now_ms()))
+            if not is_plain:  # The batch needs a read, which can share the clock's round trip.
+                read = yield self._target.read()
+            yield task
             if isinstance(failure := task.exception(), CommandError):
                 return _fail(timed, failure)
-        if any([job.writes for job in batch]):  # noqa: C419 - faster
-            now_ms = context.clock.now_ms()
-            if not self._conflicts and (delay_ms := context.hot_keys.delay_ms(self._hash(), now_ms)):
-                context.clock.measure()  # The quiet windows of all gateways must coincide.
-                yield delay_ms
-                return
-            is_plain = all([job.condition is None and not job.is_slow for job in batch])  # noqa: C419 - faster
-            if is_plain and (native := native_write(self._target, _operations_of(batch), now_ms)):
-                outcome = yield from self._write(native.request)
-                if isinstance(outcome, Mutated | ConditionFailed):
-                    return _finish(batch, native.replies(outcome))
-                if not isinstance(outcome, WrongType):
-                    return _fail_writes(batch, outcome)
-        yield from self._read_and_write()
+        if is_plain and (native := native_write(self._target, _operations_of(batch), context.clock.now_ms())):
+            outcome = yield from self._write(native.request)
+            if isinstance(outcome, Mutated | ConditionFailed):
+                return _finish(batch, native.replies(outcome))
+            if not isinstance(outcome, WrongType):
+                return _fail_writes(batch, outcome)
+        yield from self._apply_to((yield self._target.read()) if read is None else read)
 
-    def _read_and_write(self) -> Steps:
-        outcome = yield self._target.read()
+    def _apply_to(self, outcome: Any) -> Steps:
+        """Apply the batch to the state that a read found, and store the result."""
         current, state = self._target.condition_in(outcome), self._context.cache.state_in(self._target, outcome)
         now_ms = time_for(outcome, self._context.clock)
         workspace = Workspace(state, now_ms)
