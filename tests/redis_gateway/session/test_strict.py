@@ -147,37 +147,33 @@ async def test_one_key_that_always_changes_cannot_make_a_read_fail(relay, db):
     assert Counter(each.key for each in relay.received if isinstance(each, Get)) == {b"a": 4, b"b": 3, b"c": 4}
 
 
+@pytest.mark.parametrize("delay_ms", [60_000, 1], ids=["until the read ends", "until the limit"])
 @in_event_loop
-async def test_a_repeated_read_delays_each_write_to_its_keys_once(relay, db, monkeypatch):
-    monkeypatch.setattr("zdynamo.redis.session.snapshot.DELAY_ATTEMPTS", 60_000)
-    monkeypatch.setattr("zdynamo.redis.session.snapshot.DELAY_MS_MAX", 60_000)
+async def test_a_repeated_read_delays_the_writes_to_its_keys(relay, db, monkeypatch, delay_ms):
+    monkeypatch.setattr("zdynamo.redis.session.snapshot.DELAY_ATTEMPTS", delay_ms)
+    monkeypatch.setattr("zdynamo.redis.session.snapshot.DELAY_MS_MAX", delay_ms)
     after_reads(relay, lambda key, number: number == 1 and db.put(key, b"1", bucket=BUCKET))
     async with unbound_server(relay.address) as server:
-        reader, delayed, other = peers = Peer(server), Peer(server), Peer(server)
+        reader, *peers = (Peer(server) for _ in range(4))
+
+        def pause_once_repeated(is_urgent):
+            if not server.gateway.write_delays:
+                return reader.connection._on_progress(is_urgent)
+            for peer, command in zip(peers, ["SET a 2", "GET b", "SET c 2"], strict=True):
+                peer.send(command)
+            running.extend(peer.pipeline.caller.running for peer in peers)
+
+        running, reader.pipeline._on_progress = [], pause_once_repeated
         reader.send("MGET a b")
-        await reader.replies()
-        delays_s = server.gateway.write_delays_s
-        assert delays_s == {b"a": 60, b"b": 60}
-        delays_s[b"a"] = 0.001
+        await until(lambda: running)
+        if delay_ms > 1:
+            reader.pipeline._on_progress = reader.connection._on_progress
+            reader.connection._on_progress(True)
+            assert sorted(*await reader.replies()) == [b"0", b"1"]
 
-        reader.send("GET b")
-        delayed.send("SET a 2")
-        other.send("SET c 2")
-
-        assert [peer.pipeline.caller.running for peer in peers] == [1, 0, 1]
-        assert await delayed.replies() == [OK]
-
-
-@in_event_loop
-async def test_the_delay_of_writes_ends(relay, db):
-    after_reads(relay, lambda key, number: number == 1 and db.put(key, b"1", bucket=BUCKET))
-    async with unbound_server(relay.address) as server:
-        peer = Peer(server)
-
-        peer.send("MGET a b")
-
-        assert sorted(*await peer.replies()) == [b"0", b"1"]
-        await until(lambda: not server.gateway.write_delays_s)
+        assert running == [0, 1, 1]
+        assert await peers[0].replies() == [OK]
+        assert not server.gateway.write_delays
 
 
 @pytest.mark.slow
@@ -198,6 +194,16 @@ async def test_pipelined_reads_of_keys_that_always_change_succeed_in_order(relay
     times = list(map(int, await send(relay, "GET a", "GET c", "GET b", "GET a", "GET c")))
 
     assert times == sorted(set(times))
+
+
+@in_event_loop
+async def test_pipelined_reads_of_changed_keys_run_alone_and_the_others_stay_joined(relay, db):
+    after_reads(relay, lambda key, number: key in b"ab" and db.put(key, b"%d" % number, bucket=BUCKET))
+
+    await send(relay, *(f"GET {key}" for key in "cstauvbwxyz"))
+
+    reads = Counter(each.key.decode() for each in relay.received if isinstance(each, Get))
+    assert reads == {"c": 1, "a": 3, "b": 3} | dict.fromkeys("stuvwxyz", 4)
 
 
 @in_event_loop

@@ -65,6 +65,7 @@ class Job(Struct, eq=False):
     barrier: Barrier | None = None  # Set while the job waits for earlier ones.
     read: Plan | None = None  # The plan of a read that has had to wait.
     joined: int = 0  # The number of following reads that the fanout also serves.
+    runs_alone: bool = False  # The read may have made joined reads fail.
     task: "asyncio.Task[Step] | None" = None
     writes: bool = False  # The task or the single command may write.
     fanout: Fanout | None = None
@@ -83,7 +84,7 @@ class Pipeline:
     """
 
     __slots__ = (
-        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_key", "_on_progress", "_reads_max",
+        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_key", "_on_progress",
         "_sending", "_shed_until_tick", "_skipped_until", "_stale_until", "_unwatched_until", "_window", "caller",
         "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "session",
     )  # fmt: skip
@@ -111,7 +112,6 @@ class Pipeline:
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
         self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
         self._key = b""  # If not empty, no plan waits, and those in progress use only this key.
-        self._reads_max = WINDOW  # The most reads to join. This halves if a snapshot fails, and otherwise doubles.
         self._skipped_until = 0  # Requests before this input offset were sent before the client saw a failure.
         self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
         self._unwatched_until = 0  # Requests before this offset were sent before the client saw a WATCH fail.
@@ -268,7 +268,7 @@ class Pipeline:
             operations = plan(arguments).operations
             operation, on_result = operations[0], partial(self._on_single_result, job)
             may_be_stale = operation.writes and (job.offset < self._stale_until or gateway.stalls.waited_ms())
-            if may_be_stale or len(operations) > 1 or operation.key in gateway.write_delays_s:
+            if may_be_stale or len(operations) > 1 or operation.key in gateway.write_delays:
                 return False
             if not gateway.database.try_single(session.token, session.number, operation, on_result):
                 return False
@@ -326,8 +326,8 @@ class Pipeline:
                 job.read, job.barrier = planned, Barrier(self._join_reads)
                 return
             # A write waits while a snapshot of its key is repeated. A job that has a task has already waited.
-            if fanout.writes and not job.task and (delay_s := self._gateway.write_delays_s.get(min(keys))):
-                return self._take(job, Barrier(partial(asyncio.sleep, delay_s, step)))
+            if fanout.writes and not job.task and (delay := self._gateway.write_delays.get(min(keys))):
+                return self._take(job, Barrier(partial(_after, delay, step)))
             if len(keys) > 1:
                 fanout = Snapshot(self.session, planned, retry_ms=0 if job.joined else settings.timeout_ms)
             self._key = keys.pop() if len(keys) == 1 and job is self._jobs[-1] else b""
@@ -339,14 +339,16 @@ class Pipeline:
 
     def _join_reads(self) -> Plan:
         """Return the plan for the first job, which is a read, and for the reads that follow it."""
-        reads = takewhile(lambda job: job.read, self._jobs[: self._reads_max])
+        reads = [*takewhile(lambda job: job.read and not job.runs_alone, self._jobs[:WINDOW])] or self._jobs[:1]
         plans = [job.read for job in reads if job.read]
         self._jobs[0].joined = len(plans) - 1
-        self._reads_max = min(2 * self._reads_max, WINDOW)
         return join_plans(plans) if len(plans) > 1 else plans[0]
 
     def _conclude(self, job: Job, reply: Reply) -> None:
-        """Answer a job whose fanout has ended. If joined reads fail where each alone might not, join fewer."""
+        """Answer a job whose fanout has ended. Repeat joined reads that fail where each alone might not.
+
+        The reads of the keys that changed then run alone, or all reads if the failure had another cause.
+        """
         is_outage = (
             isinstance(reply, Error) and reply.text.startswith(b"TRYAGAIN") and reply not in (CHANGING, NO_MEMORY)
         )
@@ -357,7 +359,10 @@ class Pipeline:
                 self._finish(each, own)
         else:
             job.barrier = Barrier(self._join_reads)
-            self._reads_max = (job.joined + 1) // 2
+            changed = job.fanout.changed_keys if isinstance(job.fanout, Snapshot) else set()
+            for each in self._jobs[: job.joined + 1]:
+                assert each.read is not None
+                each.runs_alone = not changed or any(operation.key in changed for operation in each.read.operations)
 
     def _can_be_extra(self, planned: Plan) -> bool:
         if len(planned.operations) != 1 or self._gateway.extra_jobs >= EXTRA_JOBS_MAX:
@@ -512,6 +517,11 @@ class Pipeline:
     def _resize(self, job: Job, size: int) -> None:
         self._jobs_bytes += size - job.size
         job.size = size
+
+
+async def _after(delay: "asyncio.Task[object]", step: Step) -> Step:
+    await asyncio.shield(delay)  # Other writes share the delay.
+    return step
 
 
 def _ignore_result(future: "asyncio.Future[Any]") -> None:

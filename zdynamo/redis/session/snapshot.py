@@ -6,7 +6,7 @@ it, and an absent key keeps the revision of its last value for longer than an at
 
 Keys that have changed are *hot*. The next attempt reads them between the two rounds of the others, as a smaller
 snapshot, which leaves them less time to change. A single hot key needs no probe, so it cannot make a read fail.
-Several hot keys can, so this process also delays its new writes to the keys for long enough that an attempt succeeds.
+Several hot keys can, so this process also delays its new writes to the keys until the snapshot ends.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from zdynamo.redis.session.fanout import Fanout, Group, Pending
 from zdynamo.redis.session.state import ABSENCE_MS, Session
 from zdynamo.system.monotonic import now_ms
 
-DELAY_ATTEMPTS = 3  # Writes are delayed for this many attempts. The first still meets the writes in progress.
+DELAY_ATTEMPTS = 3  # A delay lasts at most this many attempts. The first still meets the writes in progress.
 DELAY_MS_MAX = 250  # If attempts take longer, they can keep failing.
 CHANGING = Error(
     b"TRYAGAIN the keys kept changing while they were read: read fewer keys at a time, "
@@ -36,13 +36,20 @@ class Snapshot(Fanout):
         super().__init__(session, plan, None)
         self._probed: dict[Group, Condition | None] = {}
         self._changed: set[Group] = set()  # In the latest round.
+        self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._rounds = self._read(set(self.unsent), now_ms() + retry_ms)
         self.unsent = [*next(self._rounds)]
+
+    @property
+    def changed_keys(self) -> set[bytes]:
+        return self._keys_of(self._changed)
 
     def on_result(self, group: Group, future: Pending) -> None:
         super().on_result(group, future)
         if not (self.running or self.unsent or self._failure):
             self.unsent = [*next(self._rounds, ())]
+        if not (self.running or self.unsent):
+            self._ended.set_result(None)
 
     def _read(self, groups: set[Group], due_ms: int) -> Iterator[set[Group]]:
         """Yield rounds until the groups have replies from one moment, or the time is up."""
@@ -67,10 +74,14 @@ class Snapshot(Fanout):
         yield groups
 
     def _delay_writes(self, groups: set[Group], delay_s: float) -> None:
-        delays_s = self._session.gateway.write_delays_s
-        for key in {self._operations[group[0]].key for group in groups} - delays_s.keys():
-            delays_s[key] = delay_s
-            asyncio.get_running_loop().call_later(delay_s, delays_s.pop, key)
+        delays = self._session.gateway.write_delays
+        if keys := self._keys_of(groups) - delays.keys():
+            delay = asyncio.create_task(asyncio.wait([self._ended], timeout=delay_s))
+            delays.update(dict.fromkeys(keys, delay))
+            delay.add_done_callback(lambda _: [delays.pop(key) for key in keys])
+
+    def _keys_of(self, groups: set[Group]) -> set[bytes]:
+        return {self._operations[group[0]].key for group in groups}
 
     def _submit(self, group: Group, condition: Condition | None) -> Pending:
         if group in self._probed:

@@ -1,5 +1,6 @@
 """The state of one client, and the state that all clients of a process share."""
 
+import asyncio
 import itertools
 import secrets
 import time
@@ -57,7 +58,7 @@ class Gateway:
         self.shedder = Shedder(log)
         self.buffers = BufferBudget()
         self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
-        self.write_delays_s: dict[bytes, float] = {}  # By key, while a read of several keys is repeated.
+        self.write_delays: dict[bytes, asyncio.Task[object]] = {}  # By key, while a read of several keys is repeated.
         self.connections_max = limit_connections(CONNECTIONS_MAX)
         self.client_ids = itertools.count(1)
         self.started_at_s = time.monotonic()
