@@ -156,15 +156,16 @@ def test_a_new_ttl_gives_no_lease_to_a_value_without_one():
 @pytest.mark.parametrize(
     "fields", [{"operation": "append", "value": b"er"}, {"value": b"holder", "ttl_ms": KEEP_TTL}], ids=["append", "put"]
 )
-def test_a_write_that_keeps_the_ttl_keeps_the_rest_of_the_lease(fields, among):
+@pytest.mark.parametrize(("kind", "lease_ms"), [("is_lock", TTL_MS), ("is_lease", TTL_MS + SKEW_MS)])
+def test_a_write_that_keeps_the_ttl_keeps_the_rest_of_the_lease(fields, among, kind, lease_ms):
     owners = Owners()
-    change(owners, value=b"hold", ttl_ms=TTL_MS, is_lock=True)
+    change(owners, value=b"hold", ttl_ms=TTL_MS, **{kind: True})
     owners.step_clocks(HOUR_MS)
     owners.advance(TTL_MS // 3)
 
     change(owners, **fields)
 
-    assert_ends_after(owners, TTL_MS - TTL_MS // 3, among)
+    assert_ends_after(owners, lease_ms - TTL_MS // 3, among)
 
 
 @pytest.mark.parametrize("step_ms", [0, 5_000, HOUR_MS])
