@@ -5,10 +5,13 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from support.scenarios import SLOPPY, cluster, owners, put, request_id
+from support.records import record
+from support.scenarios import BUCKET, SLOPPY, cluster, owners, put, request_id
 
 from zdynamo.core.settings import NodeLimits
+from zdynamo.keyspace import storage_key
 from zdynamo.protocol.client import Done, Touch
+from zdynamo.protocol.peer import StoreReplica
 from zdynamo.simulation.checks.zones import AFTERMATH_MS, ZoneObserver
 from zdynamo.simulation.faults.schedule import FaultRecord, FaultSchedule
 from zdynamo.simulation.faults.sites import SITE_KINDS
@@ -81,6 +84,21 @@ def test_a_write_that_another_zone_has_stored_is_no_violation():
     put(simulation, "a", b"key", b"value")
 
     assert (observer.violations, coverage) == ([], {"writes acknowledged in two zones": 1})
+
+
+@pytest.mark.parametrize(("is_same_request", "violations"), [(True, []), (False, ["two-zones"])])
+def test_a_response_may_be_for_an_earlier_attempt_of_its_request(is_same_request, violations):
+    simulation = cluster(partitions=4)
+    simulation.zones = {"a": "x", "b": "y", "c": "z"}
+    observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), Counter())
+    earlier = put(simulation, "a", b"key", b"value")
+    request = earlier.request if is_same_request else request_id()
+    in_flight = StoreReplica(1, 100, 0, 0, storage_key(BUCKET, b"key", 4, grouped=()), record(request=request))
+
+    simulation.on_send("a", "b", in_flight)
+    simulation.on_send("a", "client", replace(earlier, request=request))
+
+    assert [each.promise for each in observer.violations] == violations
 
 
 @pytest.mark.slow

@@ -136,13 +136,14 @@ class ZoneObserver:
         w = self._requested_w.get(request, simulation.limits.w)
         if replication is None or not self._must_span_zones(name, replication.key, w):
             return
+        replication = replace(replication, dots=self._dots[request])  # The response may be for any attempt.
         if any(simulation.zone_of(other) != zone and self._has(other, replication) for other in simulation.disks):
             self._coverage["writes acknowledged in two zones"] += 1
             return
         self._coverage["writes acknowledged in one zone"] += 1
         has_changed = isinstance(done, Modified) or done.changed
         if has_changed:
-            self._check_machines(name, replace(replication, dots=self._dots[request]))
+            self._check_machines(name, replication)
         if replication.stored:
             return
         description = f"{name} acknowledged a write at {simulation.time_ms} ms that only zone {zone} had"

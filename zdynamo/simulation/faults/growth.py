@@ -68,15 +68,17 @@ def _abandon_join(faults: FaultSchedule, names: list[str]) -> ActiveFault:
     simulation = faults.simulation
     faults.claim(JOINING, *simulation.disks)
     simulation.withheld |= {PartitionPage}
+    victims = names.copy()
 
     def kill() -> None:
-        for name in names:
+        for name in victims:
             faults.kill(name)
 
     stop_waiting = once_receiving(simulation, names[0], partial(faults.later, CATCH_UP_MS, kill))
 
     def end() -> None:
         stop_waiting()
+        victims.clear()  # Nothing would restart a node that is killed later.
         simulation.withheld -= {PartitionPage}
         faults.up_all(names)
 
