@@ -156,19 +156,19 @@ async def test_a_repeated_read_delays_the_writes_to_its_keys(relay, db, monkeypa
     async with unbound_server(relay.address) as server:
         reader, *peers = (Peer(server) for _ in range(4))
 
-        def pause_once_repeated(is_urgent):
-            if not server.gateway.write_delays:
-                return reader.connection._on_progress(is_urgent)
-            for peer, command in zip(peers, ["SET a 2", "GET b", "SET c 2"], strict=True):
-                peer.send(command)
-            running.extend(peer.pipeline.caller.running for peer in peers)
+        def send_once_repeated(is_urgent):
+            if server.gateway.write_delays and not running:
+                relay.holds = lambda request: isinstance(request, Get)
+                for peer, command in zip(peers, ["SET a 2", "GET b", "SET c 2"], strict=True):
+                    peer.send(command)
+                    running.append(peer.pipeline.caller.running)
+            reader.connection._on_progress(is_urgent)
 
-        running, reader.pipeline._on_progress = [], pause_once_repeated
+        running, reader.pipeline._on_progress = [], send_once_repeated
         reader.send("MGET a b")
         await until(lambda: running)
         if delay_ms > 1:
-            reader.pipeline._on_progress = reader.connection._on_progress
-            reader.connection._on_progress(True)
+            relay.holds = lambda request: False
             assert sorted(*await reader.replies()) == [b"0", b"1"]
 
         assert running == [0, 1, 1]
