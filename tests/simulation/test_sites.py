@@ -93,7 +93,8 @@ def test_a_response_may_be_for_an_earlier_attempt_of_its_request(is_same_request
     observer = ZoneObserver(FaultSchedule(simulation, Random(1), {}, losses=1), Counter())
     earlier = put(simulation, "a", b"key", b"value")
     request = earlier.request if is_same_request else request_id()
-    in_flight = StoreReplica(1, 100, 0, 0, storage_key(BUCKET, b"key", 4, grouped=()), record(request=request))
+    key = storage_key(BUCKET.encode(), b"key", 4, grouped=())
+    in_flight = StoreReplica(1, 100, 0, 0, key, record(request=request))
 
     simulation.on_send("a", "b", in_flight)
     simulation.on_send("a", "client", replace(earlier, request=request))
