@@ -72,6 +72,9 @@ RARE_SEQUENCES = {
     "logout between two saves": [LOGIN, Page("flash", "save", Page("log out"), "add item"), READ],
     "unchanged during a change": [LOGIN, Wait(0.5), Page("read", Page("add item")), READ],
     "new ID beside a login": [Page("read", LOGIN, "new ID"), READ],
+    "two new IDs": [LOGIN, Page("read", Page("add item", "new ID"), "new ID"), READ],
+    "new ID after a chain": [LOGIN, Page("read", Page("new ID"), Page("new ID"), "new ID"), READ],
+    "new ID after a logout of another": [LOGIN, Page("read", Page("new ID"), Page("log out"), "new ID"), READ],
     "logout after another page changes the ID": [LOGIN, Page("remove user", Page("new ID")), READ],
 }
 

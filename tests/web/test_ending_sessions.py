@@ -96,7 +96,7 @@ def test_the_verification_finds_the_logins_of_a_worker_that_stopped_late(site, c
 
     cookies = log_in_users(site)
     cookies += run_during_pages(site, cookies, partial(run_pipeline, cluster, DELETE), then=log_in)
-    assert len(run_pipeline(cluster, VERIFY).splitlines()) == ACTIVE_USERS
+    assert run_pipeline(cluster, VERIFY).count(b"session:") == ACTIVE_USERS
 
     run_pipeline(cluster, DELETE)
 

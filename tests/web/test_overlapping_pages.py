@@ -134,9 +134,58 @@ def test_a_login_that_is_submitted_twice_succeeds(site):
         session["user"] = 7
         site.regenerate_id(session)
 
-    _, cookie = overlap(site, log_in, log_in)
+    old, new = overlap(site, log_in, log_in, data={"cart": ["tea"]})
 
-    assert site.read(cookie)["user"] == 7
+    assert (site.read(old), site.read(new)) == ({}, {"user": 7, "cart": ["tea"]})
+
+
+def rotate_after(site, others):
+    """Return the data of a page that changes its ID after `others` has run with the same cookie."""
+
+    def view(session):
+        assert session.keys()
+        others(cookie)
+        session["theme"] = "dark"
+        site.regenerate_id(session)
+
+    cookie = site.write(**LOADED).cookie
+    return site.read(site.page(cookie, view).cookie)
+
+
+def rotate(site, cookie):
+    return site.page(cookie, site.regenerate_id).cookie
+
+
+def test_a_new_id_keeps_the_session_that_other_pages_have_moved(site):
+    assert rotate_after(site, lambda cookie: rotate(site, rotate(site, cookie))) == LOADED | {"theme": "dark"}
+
+
+def test_a_replaced_id_does_not_obtain_the_login_that_replaced_it(site):
+    def log_in(session):
+        site.regenerate_id(session)
+        session.update({"user": 8, "is_admin": True})
+
+    assert rotate_after(site, lambda cookie: site.page(cookie, log_in)) == {"theme": "dark", "cart": ["tea"]}
+
+
+@pytest.mark.parametrize("clears", [False, True])
+@pytest.mark.parametrize("place", ["new ID", "replaced ID", "second new ID", "before the change", "after the change"])
+def test_a_new_id_undoes_no_logout_of_a_session_that_has_moved(site, place, clears):
+    def log_out(session):
+        getattr(session, "flush", session.clear)() if clears else session.pop("user")
+
+    def moved_meanwhile(cookie, then):
+        return site.page(cookie, lambda session: (session.keys(), rotate(site, cookie), then(session))).cookie
+
+    others = {
+        "new ID": lambda cookie: site.page(rotate(site, cookie), log_out),
+        "replaced ID": lambda cookie: moved_meanwhile(cookie, log_out),
+        "second new ID": lambda cookie: site.page(moved_meanwhile(cookie, site.regenerate_id), log_out),
+        "before the change": lambda cookie: site.page(cookie, lambda each: (log_out(each), site.regenerate_id(each))),
+        "after the change": lambda cookie: site.page(cookie, lambda each: (site.regenerate_id(each), log_out(each))),
+    }
+
+    assert "user" not in rotate_after(site, others[place])
 
 
 def test_a_slow_page_does_not_restore_a_replaced_id(site):

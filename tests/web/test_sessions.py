@@ -139,12 +139,31 @@ def test_a_new_id_takes_over_the_current_state_of_the_session(db, sessions, base
     assert db._run(sessions.load("id")) is None
 
 
+@pytest.mark.parametrize("event", [None, "logout", "discarded save", "second successor ends"])
+def test_a_new_id_keeps_the_fields_that_its_successors_have_left(db, sessions, baseline, event):
+    db._run(sessions.take(baseline, {"page": 0}, set()))
+    db._run(sessions.link(baseline, "new", set()))
+    db._run(sessions.save(Baseline("new"), {"page": 0, "user": 7}, 600, set()))
+    data = {"page": 0}
+
+    if event == "logout":
+        db._run(sessions.delete("id"))
+    elif event == "discarded save":
+        db._run(sessions.save(baseline, {}, 60, set()))
+    elif event:
+        db._run(sessions.link(baseline, "absent", set()))
+    db._run(sessions.take(baseline, data, set()))
+
+    assert data == ({} if event else {"page": 0})
+
+
 def test_a_logout_before_either_write_of_a_save_is_not_undone(db, sessions, baseline):
     steps = interleaved(
         sessions.save(baseline, {"page": 1}, 60, set()),
         lambda: db._run(sessions.save(baseline, {"page": 2}, 60, set())),
         wait,
         lambda: db._run(sessions.delete("id")),
+        wait,
         wait,
     )
 

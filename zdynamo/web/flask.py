@@ -67,6 +67,8 @@ class SessionInterface(ServerSideSessionInterface):
         baseline = session.baseline_for(self._get_store_id(session.sid))
         self._sessions.client._run(self._sessions.take(baseline, session, session.assigned))
         session.sid = self._generate_sid(self.sid_length)
+        successor_hash = hash_id(self._get_store_id(session.sid))
+        self._sessions.client._run(self._sessions.link(baseline, successor_hash, session.assigned))
         session.modified |= bool(session)  # An empty, modified session would delete the cookie of another tab.
 
     def save_session(self, app: Flask, session: Session | None, response: Response) -> None:

@@ -113,6 +113,7 @@ class SessionStore(starsessions.SessionStore):
         unmerged = dict(session)
         if baseline.id_hash != id_hash:  # The page has regenerated its ID.
             is_merged = await self._sessions.client._run(self._sessions.take(baseline, session, page.assigned))
+            await self._sessions.client._run(self._sessions.link(baseline, id_hash, page.assigned))
             baseline = Baseline(id_hash, ANY_VERSION)
         elif not baseline.version:  # The cookie named an absent session, whose ID must not become valid.
             session_id = starsessions.generate_session_id()
@@ -133,7 +134,8 @@ class SessionStore(starsessions.SessionStore):
         handler = _calling_handler()
         if isinstance(handler, PageHandler):  # Its ID may already be a new one, or the page may regenerate it next.
             page = handler.page
-            await self._sessions.client._run(self._sessions.take(page.baseline, page, page.assigned))
+            if await self._sessions.client._run(self._sessions.take(page.baseline, page, page.assigned)):
+                await self._sessions.client._run(self._sessions.delete(page.baseline.id_hash))  # Ends its link too.
             page.assigned.add(CLEARED)
             if page.baseline.id_hash == hash_id(session_id):
                 return

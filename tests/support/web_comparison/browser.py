@@ -82,6 +82,7 @@ class SessionSite:
         self.settings = {name: values[0] for name, values in self.choices.items()}
         self.changes = Counter()
         self.expiries_s = {}
+        self.successors = {}  # The new IDs of each replaced ID.
 
     def run(self, steps):
         browser = Browser(self)
@@ -171,6 +172,7 @@ class PageHistory:
         self._changes = site.changes  # The number of saves that have changed each session, by any page.
         self._clock = site.clock
         self._expiries_s = site.expiries_s
+        self._successors = site.successors
         self._loaded_expiries_s = {}  # Of the sessions that this page has not saved.
         self._data = {}
         self._changes_seen = {}
@@ -214,14 +216,38 @@ class PageHistory:
         self._expiries_s[session_id] = self._clock.now_s + ttl_s
         return merged, ttl_s
 
-    def plan_move(self, session_id, data, stored):
+    def plan_move(self, session_id, data, read):
         """Return the data for a new ID. It is `data` itself unless another page has intervened."""
+        stored = read(session_id)
         is_undisturbed = stored is not None and not self._is_outdated(session_id)
         if session_id not in self._data or is_undisturbed or "concurrent-new-id" not in self._rules:
             return data
         if stored is None:
-            return self._merge(session_id, data, {}, assigned.get() | {self._expiry_field})
+            if EVERY_FIELD in assigned.get():
+                self.unlink(session_id)
+            kept = self._unchanged(self._decode(self._data[session_id]), session_id, read)
+            return self._merge(session_id, data, kept, assigned.get() | {self._expiry_field})
         return self._merge(session_id, data, stored, assigned.get() & {*stored, EVERY_FIELD})
+
+    def link(self, session_id, new_id):
+        if session_id in self._data and EVERY_FIELD not in assigned.get():
+            self._successors.setdefault(session_id, []).append(new_id)
+
+    def unlink(self, session_id):
+        self._successors.pop(session_id, None)
+
+    def discard_save(self, session_id, data):
+        if self.is_changed(session_id, data) or EVERY_FIELD in assigned.get():
+            self.unlink(session_id)
+
+    def _unchanged(self, fields, session_id, read):
+        """Return the fields that the session has, or else all its successors."""
+        stored = read(session_id)
+        if stored is None and session_id in self._successors:
+            for successor in self._successors[session_id]:
+                fields = self._unchanged(fields, successor, read)
+            return fields
+        return {name: value for name, value in fields.items() if (name, value) in (stored or {}).items()}
 
     def forget(self, session_id):
         self._data.pop(session_id, None)

@@ -31,6 +31,7 @@ class Reference:
         self.rules = site.rules
         self.history = PageHistory(site, "_session_expiry")
         self.kept_ttl_s = None
+        self.is_moving = False
 
     def load(self):
         data = super().load()
@@ -43,7 +44,9 @@ class Reference:
             self.keys()  # Loading discards the key of an absent session.
         data = getattr(self, "_session_cache", {})
         save = self.session_key, data, self.get_expiry_age(expiry=data.get("_session_expiry"))
-        stored = self.stored()
+        stored = self.stored(self.session_key)
+        if stored is None:
+            self.history.discard_save(self.session_key, data)
         if stored is None or not self.history.skips_save(*save):
             planned = self.history.plan_save(*save, stored)
             if planned:
@@ -63,19 +66,26 @@ class Reference:
     def get_expiry_age(self, **arguments):
         return self.kept_ttl_s or super().get_expiry_age(**arguments)
 
-    def stored(self):
-        other = type(self)(self.site, self.session_key)
+    def stored(self, session_key):
+        other = type(self)(self.site, session_key)
         data = dict(other.items())
         return data if other.session_key else None
 
     def delete(self, session_key=None):
-        self.history.forget(session_key or self.session_key)
+        if not self.is_moving:
+            self.history.forget(session_key or self.session_key)
+            self.history.unlink(session_key or self.session_key)
         super().delete(session_key)
 
     def cycle_key(self):
         data = self._session
-        merged = self.history.plan_move(self.session_key, data, self.stored())
+        old_key = self.session_key
+        merged = self.history.plan_move(old_key, data, self.stored)
+        self.is_moving = True
         super().cycle_key()
+        self.is_moving = False
+        self.history.link(old_key, self.session_key)
+        self.history.forget(old_key)
         assigned.get().clear()
         if merged is not data:
             self._session_cache = merged

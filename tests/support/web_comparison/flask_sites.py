@@ -38,16 +38,21 @@ class Reference(RedisSessionInterface):
         return session
 
     def stored(self, session):
-        return self._retrieve_session_data(self._get_store_id(session.sid))
+        return self.read(session.sid)
+
+    def read(self, sid):
+        return self._retrieve_session_data(self._get_store_id(sid))
 
     def regenerate(self, session):
-        merged = dict(self.history.plan_move(session.sid, session, self.stored(session)))
+        old_sid = session.sid
+        merged = dict(self.history.plan_move(old_sid, session, self.read))
         dict.clear(session)
         dict.update(session, merged)
         if not session and "regenerate-empty" in self.rules:
             self._delete_session(self._get_store_id(session.sid))
             session.sid = self._generate_sid(self.sid_length)
         super().regenerate(session)
+        self.history.link(old_sid, session.sid)
 
     def save_session(self, app, session, response):
         self.store(app, session, response)
@@ -62,6 +67,7 @@ class Reference(RedisSessionInterface):
             return
         if is_emptied:
             session.cleared_sid = session.stored_sid
+            self.history.unlink(session.sid)
         elif session.sid == session.cleared_sid and "data-after-clear" in self.rules:
             self.regenerate(session)
         super().save_session(app, session, response)
@@ -74,6 +80,8 @@ class Reference(RedisSessionInterface):
         session.is_discarded = self.history.would_recreate(session.sid, is_stored=bool(stored))
         ttl_s = session_lifetime.total_seconds()
         planned = not session.is_discarded and self.history.plan_save(session.sid, session, ttl_s, self.stored(session))
+        if session.is_discarded:
+            self.history.discard_save(session.sid, session)
         if not planned:
             return
         merged, ttl_s = planned

@@ -71,8 +71,10 @@ class Reference(RedisStore):
         own = moved = _without_metadata(data)
         if self.loaded_id not in (None, session_id):
             moved = await self.take(own)
+            self.history.link(self.loaded_id, session_id)
         stored = await self.stored(session_id)
         if self.has_read and self.history.would_recreate(session_id, is_stored=stored is not None):
+            self.history.discard_save(session_id, moved)
             return session_id
         save = session_id, moved, ttl if lifetime else self.gc_ttl
         if not self.history.skips_save(*save) and (planned := self.history.plan_save(*save, stored)):
@@ -95,6 +97,7 @@ class Reference(RedisStore):
                 del session[name]
             session.update(moved)
             assigned.get().add(EVERY_FIELD)
+            self.history.unlink(self.loaded_id)
         await super().remove(session_id)
 
     async def stored(self, session_id):
@@ -102,7 +105,7 @@ class Reference(RedisStore):
         return _without_metadata(data) if data else None
 
     async def take(self, data):
-        moved = self.history.plan_move(self.loaded_id, data, await self.stored(self.loaded_id))
+        moved = self.history.plan_move(self.loaded_id, data, lambda session_id: complete(self.stored(session_id)))
         if "replaced-id" in self.rules:
             await super().remove(self.loaded_id)
         return moved

@@ -91,10 +91,11 @@ class SessionStore(SessionBase):
         # `cycle_key` and `acycle_key` have copied the page's data to a new key, and now delete the former one.
         data = self._session_cache
         is_merged = self._run(self._sessions.take(self._replaced, data, _assigned_in(data)))
-        self._replaced = NOT_LOADED
+        replaced, self._replaced = self._replaced, NOT_LOADED
         self._session_cache = Fields(data)
         if is_merged:
             self.save()
+        self._run(self._sessions.link(replaced, self._baseline.id_hash, _assigned_in(data)))
 
     @classmethod
     def clear_expired(cls) -> None:
