@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from support.records import record
+from support.records import record_of, sibling
 from support.scenarios import BUCKET, SLOPPY, cluster, owners, put, request_id
 
 from zdynamo.core.settings import NodeLimits
@@ -94,7 +94,7 @@ def test_a_response_may_be_for_an_earlier_attempt_of_its_request(is_same_request
     earlier = put(simulation, "a", b"key", b"value")
     request = earlier.request if is_same_request else request_id()
     key = storage_key(BUCKET.encode(), b"key", 4, grouped=())
-    in_flight = StoreReplica(1, 100, 0, 0, key, record(request=request))
+    in_flight = StoreReplica(1, 100, 0, 0, key, record_of(replace(sibling(), request=request)))
 
     simulation.on_send("a", "b", in_flight)
     simulation.on_send("a", "client", replace(earlier, request=request))
