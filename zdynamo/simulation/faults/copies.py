@@ -82,8 +82,11 @@ def _use_copy(faults: FaultSchedule, *, creates_buckets: bool) -> Steps:
         key = faults.random.randbytes(4)
         if creates_buckets and faults.random.random() < BUCKETS_RATIO:
             yield call(ChangeBucket(UNSENT, "", 0, key.hex(), "create", conflict="lww"), DELETE_EVERY_MS)
+        faults.undeleted.add((SCRATCH, key))
         put = yield call(make_put(key, ("", b""), SCRATCH, w=1), OUT_OF_REACH_MS)
         if isinstance(put, Done):
             deleted = yield call(make_delete(key, SCRATCH, context=put.context, w=1), OUT_OF_REACH_MS)
-            faults.coverage["deletes on isolated copies"] += isinstance(deleted, Done)
+            if isinstance(deleted, Done):
+                faults.coverage["deletes on isolated copies"] += 1
+                faults.undeleted.discard((SCRATCH, key))
         yield Pause(DELETE_EVERY_MS)

@@ -78,6 +78,7 @@ class FaultSchedule:
         self.clock_errors: list[ClockError] = []
         self.down: set[str] = set()  # kept down by a fault
         self.reversions: list[tuple[str, int]] = []  # Node name and time of each snapshot reversion.
+        self.undeleted: set[tuple[str, bytes]] = set()  # Keys that a fault has put, with no acknowledged delete.
         self.replaced_awake: list[tuple[int, int]] = []  # The intervals in which a replaced node was running.
         self._copies: dict[tuple[str, str, NodeId], list[tuple[int, Disk]]] = {}
         self.wrote_alone: set[str] = set()  # Zones that have acknowledged a write without another zone.
