@@ -66,10 +66,14 @@ def test_a_delayed_delete_that_was_retried_elsewhere_erases_no_later_write(clust
 def test_a_delayed_forwarded_put_does_not_resurrect_a_key(cluster: ChaosCluster) -> None:
     one, other = clients_of(cluster, DEADLINE_MS)
     owners = {f"key-{number}": owners_of(one, f"key-{number}") for number in range(5 * KEYS)}
-    first = next(names[0] for names in owners.values() if "a" not in names)
-    foreign = [key for key, names in owners.items() if "a" not in names and names[0] == first]
-    cluster.impair([ImpairedLink("a", first, Impairment(cut="silent"))])
-    slow = [key for key in foreign[:SOME] if put_at(cluster.child("a").address, key) > HANDED_SECONDS]
+    first_owners = {key: names[0] for key, names in owners.items() if "a" not in names}
+    for first in sorted(set(first_owners.values())):  # A node avoids an owner that a busy machine has made slow.
+        cluster.impair([])
+        wait_until(cluster.all_alive)
+        cluster.impair([ImpairedLink("a", first, Impairment(cut="silent"))])
+        foreign = [key for key, name in first_owners.items() if name == first]
+        if slow := [key for key in foreign[:SOME] if put_at(cluster.child("a").address, key) > HANDED_SECONDS]:
+            break
 
     for key in slow:
         one.client.delete(key, context=one.client.get(key).context)
