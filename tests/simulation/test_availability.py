@@ -62,6 +62,17 @@ def test_a_new_member_is_a_fallback_once_the_layout_includes_it(is_in_layout, ex
     assert [coordinators(simulation, each) for each in ("write", "read")] == [expected] * 2
 
 
+@pytest.mark.parametrize(("cut", "expected"), [(between("a", "bc"), "bcd"), (between("abc", "abc"), "")])
+def test_a_new_member_only_forwards_writes_until_the_layout_includes_it(cut, expected):
+    simulation = cluster()
+    simulation.start("d", "a")
+    simulation.run_until(lambda: simulation.all_see("abcd"))
+
+    simulation.network.cut |= {(one, other) for one, other in cut if one != other}
+
+    assert coordinators(simulation, "write") == expected
+
+
 @pytest.mark.parametrize(("leaving", "expected"), [("a", True), ("d", False)])
 def test_a_leaving_member_counts_only_as_an_owner(leaving, expected):
     simulation = cluster(names=tuple("abcd"), limits=SLOPPY)
