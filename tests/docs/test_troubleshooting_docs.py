@@ -14,6 +14,8 @@ PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
 PROCEDURES = sorted(ROOT.glob("docs/operations/*.md"))
 HEADINGS = re.findall(r"^### (.+)$", PAGE, re.MULTILINE)
 SYMPTOM = re.compile(r"[A-Z]")  # Other headings quote a message.
+RECOVERY = " ".join((ROOT / "docs" / "operations" / "recovery.md").read_text().split())
+RECOVERY_MESSAGES = sorted(set(re.findall(r"(?:reports?|exits with|notice) `([^`]+)`", RECOVERY)))
 PIECE_MIN = 4  # Shorter fragments match too much.
 
 
@@ -57,15 +59,16 @@ def source_text() -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("heading", [each for each in HEADINGS if not SYMPTOM.match(each)])
-def test_every_quoted_message_exists_in_the_code(heading: str, source_text: str) -> None:
-    pieces = [piece.strip() for piece in re.split(r"\.\.\.|[():]", heading)]  # Messages are joined here.
+@pytest.mark.parametrize("message", [each for each in HEADINGS if not SYMPTOM.match(each)] + RECOVERY_MESSAGES)
+def test_every_quoted_message_exists_in_the_code(message: str, source_text: str) -> None:
+    pieces = [piece.strip() for piece in re.split(r"\.\.\.|[():]", message)]  # Messages are joined here.
 
     assert [piece for piece in pieces if len(piece) >= PIECE_MIN and piece not in source_text] == []
 
 
-def test_the_page_quotes_messages() -> None:
+def test_the_pages_quote_messages() -> None:
     assert len([heading for heading in HEADINGS if not SYMPTOM.match(heading)]) > 10
+    assert len(RECOVERY_MESSAGES) > 5
 
 
 @pytest.mark.parametrize("page", PROCEDURES, ids=lambda page: page.name)
