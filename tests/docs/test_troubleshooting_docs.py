@@ -14,8 +14,9 @@ PAGE = (ROOT / "docs" / "operations" / "troubleshooting.md").read_text()
 PROCEDURES = sorted(ROOT.glob("docs/operations/*.md"))
 HEADINGS = re.findall(r"^### (.+)$", PAGE, re.MULTILINE)
 SYMPTOM = re.compile(r"[A-Z]")  # Other headings quote a message.
-RECOVERY = " ".join((ROOT / "docs" / "operations" / "recovery.md").read_text().split())
-RECOVERY_MESSAGES = sorted(set(re.findall(r"(?:reports?|exits with|notice) `([^`]+)`", RECOVERY)))
+QUOTING_PAGES = [page for page in PROCEDURES if page.stem in ("disk-damage", "recovery", "troubleshooting")]
+PROSE = " ".join(word for page in QUOTING_PAGES for word in page.read_text().split())
+QUOTATIONS = sorted(set(re.findall(r"(?:reports?|reports that it|exits with|notice) `([a-z]+ [^`]+)`", PROSE)))
 PIECE_MIN = 4  # Shorter fragments match too much.
 
 
@@ -59,7 +60,7 @@ def source_text() -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("message", [each for each in HEADINGS if not SYMPTOM.match(each)] + RECOVERY_MESSAGES)
+@pytest.mark.parametrize("message", [each for each in HEADINGS if not SYMPTOM.match(each)] + QUOTATIONS)
 def test_every_quoted_message_exists_in_the_code(message: str, source_text: str) -> None:
     pieces = [piece.strip() for piece in re.split(r"\.\.\.|[():]", message)]  # Messages are joined here.
 
@@ -68,7 +69,7 @@ def test_every_quoted_message_exists_in_the_code(message: str, source_text: str)
 
 def test_the_pages_quote_messages() -> None:
     assert len([heading for heading in HEADINGS if not SYMPTOM.match(heading)]) > 10
-    assert len(RECOVERY_MESSAGES) > 5
+    assert len(QUOTATIONS) > 10
 
 
 @pytest.mark.parametrize("page", PROCEDURES, ids=lambda page: page.name)

@@ -10,7 +10,7 @@ from zdynamo.console import note
 RESTART, DRAIN = read_commands("Restart the pods or drain a machine", MANUAL)
 [REPLACE_VOLUME] = read_commands("Replace a lost volume", MANUAL)
 TAINT, UNTAINT, UNMARK = read_commands("Recover from a machine failure", MANUAL)
-SET_IMAGE, PATCH_IMAGE = read_commands("Upgrade", MANUAL)
+[SET_IMAGE] = read_commands("Upgrade", MANUAL)
 SUSPEND, *STOP, CREATE_JOBS, CONFIRM, START, RESUME = read_commands("Restore a backup", MANUAL)
 STOP_KUBELET = "kubectl cordon {0}; inside 'throwaway signal_kubelet {0} STOP'\n"
 RESUME_KUBELET = "kubectl uncordon {0}; inside 'throwaway signal_kubelet {0} CONT'"
@@ -23,7 +23,7 @@ def restart(cluster: Cluster) -> None:
 
 def upgrade(cluster: Cluster) -> None:
     with cluster.step("rollback"):
-        cluster.sh(PATCH_IMAGE.replace("REGISTRY/zdynamo:VERSION", cluster.options.previous_image))
+        cluster.sh(SET_IMAGE.replace("REGISTRY/zdynamo:VERSION", cluster.options.previous_image))
     with cluster.step("upgrade"):
         cluster.sh(SET_IMAGE.replace("REGISTRY/zdynamo:VERSION", cluster.options.image) + "admin upgrade status")
 
