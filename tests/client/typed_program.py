@@ -20,6 +20,8 @@ def typed(db: Client) -> None:
     assert_type(orders.submit_get("7").result().value, Order | None)
     assert_type(orders.update("7", lambda old: assert_type(old, Order | None) or DELETE), Order | None)
     assert_type(orders.range("a/", limit=1)[b"a/7"].value, Order)
+    assert_type(next(orders.items())[1].value, Order)
+    assert_type(next(orders.keys()), bytes)
     assert_type(next(orders.watch("7")).value, Order | None)
     assert_type(orders.get_many(["7"])["7"].value, Order | None)
     assert_type(orders.get_many(["7"], return_exceptions=True)["7"], Value[Order, None] | ZdynamoError)

@@ -30,6 +30,7 @@ class Row(Struct, frozen=True):
     figure: Figure = "cpu"
     calls: int = 0  # Per round. If zero, calls repeat for a fixed time. A warm-up call comes first, unless this is 1.
     per_size: int = 0  # A call has this many operations for each unit of the size. If zero, it is one operation.
+    has_baseline: bool = True  # False while the previous release lacks the feature.
 
     @property
     def label(self) -> str:
@@ -73,6 +74,8 @@ ROWS = (
     Row("keys.all.ev", 1_000, partial(data.list_keys, "ev"), "Listing of {size} keys"),
     Row("keys.ten.lin", 1_000, data.list_ten, "Listing of 10 of {size} keys", ETCD),
     Row("keys.deleted.lin", 5_000, data.list_after_deletes, "Listing of 20 keys among {size} deleted ones", ETCD),
+    Row("items.all.lin", 5_000, unmatched.list_items, "Listing of {size} keys with values, per key",
+        per_size=1, has_baseline=False),
     Row("range.lin", 1_000, data.read_range, "Range of {size} keys", ETCD),
     Row("bulk.get.lin", 5_000, data.get_many, "Get of {size} keys, per key", ETCD, per_size=1),
     Row("bulk.get_cold.lin", 5_000, data.get_many_after_new_bucket,

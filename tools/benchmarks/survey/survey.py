@@ -153,7 +153,7 @@ def _add_row(survey: Survey, row: Row, workers: dict[str, Worker], progress: str
             raise RowFailed(f"{row.label} failed on {name}: {cost}")
         return cost
 
-    names = [name for name in workers if name in (OURS, BASELINE, row.peer)]
+    names = [name for name in workers if name in (OURS, row.peer) or (name == BASELINE and row.has_baseline)]
     try:
         costs = alternate(survey.rounds, {name: partial(measure, name) for name in names}, progress)
     except RowFailed as error:

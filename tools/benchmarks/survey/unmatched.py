@@ -56,6 +56,12 @@ def update(store: Ours, _: int) -> Iterator[Call]:
     yield lambda index: expect(db.update(key, lambda total: (total or 0) + 1), index + 1)
 
 
+def list_items(store: Ours, size: int) -> Iterator[Call]:
+    db = store.filled("lin", size).db
+    expected = dict.fromkeys(names(size), VALUE)
+    yield lambda _: expect({key: found.value for key, found in db.items()}, expected)
+
+
 def put_and_get_typed(store: Ours, size: int) -> Iterator[Call]:
     db = store.db.bucket(store.bucket("ev").name, type=Cart)
     cart = Cart([Item(f"item{index}", 1.5) for index in range(size)])

@@ -93,7 +93,8 @@ def _print_key_with_hash(
     from zdynamo.client.api.listing import PartitionListing
     from zdynamo.client.blocking import Keys
 
-    listing = Keys(client, PartitionListing(bucket, key_hash, r, timeout_ms))
+    partition = PartitionListing(bucket, key_hash, r, timeout_ms)
+    listing = Keys(client, partition, partition.next_key)
     key = next((key for key in listing if hash_of(bucket.encode(), key) == key_hash), None)
     if key is not None:
         sys.stdout.buffer.write(json_line(key) if as_json else text_line(key, is_terminal=sys.stdout.isatty()))
