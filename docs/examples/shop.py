@@ -3,60 +3,66 @@
 See "A complete example" in docs/guide/modelling.md.
 
 An operator runs `shop.py setup` once, with a token for all buckets. The application then needs a token for only its
-own six. Both read ZDYNAMO_NODES and ZDYNAMO_TOKEN.
+own five. Both read ZDYNAMO_NODES and ZDYNAMO_TOKEN.
 """
 
 import secrets
 import sys
 import threading
+from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from urllib.parse import quote
-from uuid import UUID, uuid4
+
+from idempotency import operation_id
+from purchases import Inventory, Order, SoldOut, check_items
+from rate_limit import is_allowed
 
 from zdynamo import Client, KeyEvent, StatusEvent
-from zdynamo.errors import ConditionFailed, LockTimeout, NotAllowed, Refused, RequestError, ZdynamoError
+from zdynamo.errors import ConditionFailed, DeadlineExceeded, LockTimeout, NotAllowed, ZdynamoError
 
 SESSION_TTL = timedelta(minutes=30)
 CART_TTL = timedelta(days=7)
+LOGINS_PER_MINUTE = 10
+ATTEMPTS_MAX = 100  # If other requests change a cart first this often, the call raises DeadlineExceeded.
 
 
 @dataclass
-class Order:
-    id: UUID
-    placed_at: datetime
+class Cart:
+    order_id: str  # The order that this cart will become.
     items: list[str]
+    is_closed: bool = False  # A checkout has started, so the items can no longer change.
 
 
 @dataclass
 class StockReport:
-    counts: dict[str, int | str | None]  # `zdynamo put` stores a count as text, and a listed key can be deleted.
+    counts: dict[str, int]
     fence: int
 
 
-class SoldOut(Exception):
-    """An item of the cart is out of stock. Nothing was sold."""
+class TooManyLogins(Exception):
+    """The user must wait for up to a minute."""
 
 
 def create_buckets(db: Client) -> None:
     """Create the buckets. If they exist, only check their types, which the application's token also permits."""
-    # With sloppy quorums of one, carts accept changes on either side of a network partition.
-    db.create_bucket("shop-carts", conflict="set", expiry_ms=CART_TTL, r=1, w=1, sloppy=True, exist_ok=True)
-    db.create_bucket("flags", conflict="lww", exist_ok=True)
-    # Sessions, stock and locks must be exact, so they need a majority.
+    # One group per user, with the cart, the orders, the idempotency keys and the rate limit.
+    db.create_bucket("customers", consistency="linearizable", grouped=True, exist_ok=True)
     db.create_bucket("shop-logins", consistency="linearizable", expiry_ms=SESSION_TTL, exist_ok=True)
     db.create_bucket("stock", consistency="linearizable", exist_ok=True)
     db.create_bucket("jobs", consistency="linearizable", exist_ok=True)
-    try:
-        db.create_bucket("orders", conflict="lww", grouped=True, exist_ok=True)
-    except Refused as error:  # The shop can sell without a history.
-        print(f"the order history is off until `shop.py setup` creates its bucket: {error}", file=sys.stderr)
+    db.create_bucket("flags", conflict="lww", exist_ok=True)
 
 
-def group_of(user: str) -> str:
-    """Return the prefix of a user's orders. A slash in the name is escaped, because it would end the group."""
-    return f"{quote(user, safe='')}/"
+def key_of(user: str, name: str) -> str:
+    """Return a key in a user's group. A slash in the user's name is escaped, because it would end the group."""
+    return f"{quote(user, safe='')}/{name}"
+
+
+def new_id() -> str:
+    """Return a unique ID. IDs sort by the time of their creation."""
+    return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}-{secrets.token_hex(8)}"
 
 
 class Flags:
@@ -91,12 +97,18 @@ class Shop:
     def __init__(self, db: Client) -> None:
         self.flags = Flags(db)
         self._sessions = db.bucket("shop-logins", type=str)
-        self._carts = db.bucket("shop-carts", type=list[str])
+        self._customers = db.bucket("customers")
+        self._carts = db.bucket("customers", type=Cart)
+        self._orders = db.bucket("customers", type=Order)
         self._stock = db.bucket("stock")
+        self._inventory = Inventory(db, stock="stock", orders="customers")
         self._jobs = db.bucket("jobs", type=StockReport)
-        self._orders = db.bucket("orders", type=Order)
 
     def log_in(self, user: str) -> str:
+        """Return a new session. Raises: TooManyLogins."""
+        logins = key_of(user, "logins")
+        if not is_allowed(self._customers, logins, limit=LOGINS_PER_MINUTE, window=timedelta(minutes=1)):
+            raise TooManyLogins(user)
         session = secrets.token_urlsafe()
         self._sessions.put(session, user, if_absent=True)
         return session
@@ -111,49 +123,60 @@ class Shop:
             self._sessions.touch(session)
         return user
 
+    def cart(self, user: str) -> Cart | None:
+        return self._carts.get(key_of(user, "cart")).value
+
     def add_to_cart(self, user: str, item: str) -> None:
-        self._carts.set_update(user, add=[item])
-        self._carts.touch(user)  # Otherwise each item would expire a week after it was added.
+        """Add an item, unless the cart has it. Raises: ValueError if the cart is full or the name is invalid."""
+
+        def add(cart: Cart) -> Cart:
+            items = sorted({*cart.items, item})
+            check_items(dict.fromkeys(items, 1))
+            return replace(cart, items=items)
+
+        self._change_cart(user, add)
 
     def remove_from_cart(self, user: str, item: str) -> None:
-        self._carts.set_update(user, remove=[item])
+        self._change_cart(user, lambda cart: replace(cart, items=[each for each in cart.items if each != item]))
 
-    def cart(self, user: str) -> list[str]:
-        return self._carts.get(user).value or []
+    def check_out(self, user: str, order_id: str | None = None) -> list[str]:
+        """Sell the items in the cart, and return them. After a `RequestError`, repeat the call. Raises: SoldOut.
 
-    def restock(self, item: str, count: int) -> int:
-        return self._stock.increment(item, count)
-
-    def check_out(self, user: str) -> list[str]:
-        """Sell the items in a cart, record the order, and return the items. Raises: SoldOut.
-
-        No operation spans several keys. A failure can therefore leave the stock count too low, but never oversells.
+        Pass the `order_id` of the cart that the checkout page showed. A late retry then has the result of the first
+        attempt, instead of buying what the user has added since.
         """
-        has_history = self._has_history(user)
-        taken: list[str] = []
-        for item in self.cart(user):
-            try:
-                self._stock.increment(item, -1, minimum=0)
-            except RequestError as error:
-                self._put_back(taken)
-                if isinstance(error, ConditionFailed):
-                    raise SoldOut(item) from None
-                raise
-            taken.append(item)
-        if taken and has_history:
-            self._record_order(user, taken)
-        self._carts.set_update(user, remove=taken)  # Unlike a delete, this keeps items that were added meanwhile.
-        return taken
+        if order_id is None:
+            order_id = shown.order_id if (shown := self.cart(user)) else ""
+
+        def close(cart: Cart) -> Cart:
+            return replace(cart, is_closed=cart.order_id == order_id and bool(cart.items))
+
+        self._change_cart(user, close)
+        self._finish_checkout(user)
+        order = self._orders.get(key_of(user, f"orders/{order_id}")).value
+        if order and order.state != "done":  # This raises SoldOut, or finishes an order whose cart has expired.
+            self._inventory.buy(key_of(user, f"orders/{order_id}"), order.items)
+        return list(order.items) if order else []
+
+    def buy_now(self, user: str, items: dict[str, int], idempotency_key: str) -> str:
+        """Sell items without a cart, as an API would, and return the order's ID. Raises: SoldOut, ValueError."""
+        order_id = operation_id(self._customers, key_of(user, f"requests/{idempotency_key}"), items, new_id())
+        self._inventory.buy(key_of(user, f"orders/{order_id}"), items)
+        return order_id
+
+    def restock(self, item: str, count: int, delivery_id: str | None = None) -> None:
+        """Add to the stock. With a `delivery_id`, the call is safe to repeat."""
+        self._inventory.restock(f"delivery:{quote(delivery_id or new_id(), safe='')}", {item: count})
 
     def orders(self, user: str, *, limit: int = 20, after: bytes | None = None) -> tuple[list[Order], bytes | None]:
-        """Return a user's orders, latest first, and the `after` of the next page. Raises: Refused without a history."""
-        page = self._orders.range(group_of(user), reverse=True, limit=limit, after=after)
+        """Return a user's orders in all states, latest first, and the `after` of the next page."""
+        page = self._orders.range(key_of(user, "orders/"), reverse=True, limit=limit, after=after)
         return [found.value for found in page.values()], page.cursor
 
     def write_stock_report(self, worker: str) -> bool:
         """Run the job unless another worker is running it. Return True if this worker did."""
         with suppress(LockTimeout), self._jobs.lock("report-lock", owner=worker, wait_ms=0) as lock:
-            counts = {key.decode(): self._stock.get(key).value for key in self._stock.keys(prefix="")}
+            counts = {key.decode(): self._inventory.count(key.decode()) for key in self._stock.keys(prefix="")}
             report = StockReport(counts, fence=lock.token)
 
             def newer(old: StockReport | None) -> StockReport:
@@ -164,31 +187,30 @@ class Shop:
             return True
         return False
 
-    def _has_history(self, user: str) -> bool:
-        """Return False if the bucket is missing or not permitted. A put now would prevent its creation as grouped."""
-        try:
-            self.orders(user, limit=1)
-        except Refused as error:
-            if error.retry:
-                raise
-            remedy = "run `shop.py setup`, and use a token that includes orders"
-            print(f"this order will not be recorded ({error}): {remedy}", file=sys.stderr)
-            return False
-        return True
+    def _change_cart(self, user: str, change: Callable[[Cart], Cart]) -> None:
+        for _ in range(ATTEMPTS_MAX):
+            found = self._carts.get(key_of(user, "cart"))
+            cart = found.value if found.value and found.value.items else Cart(new_id(), [])
+            if cart.is_closed:
+                self._finish_checkout(user)
+                continue
+            with suppress(ConditionFailed):
+                self._carts.put(key_of(user, "cart"), change(cart), if_context=found.context, ttl_ms=CART_TTL)
+                return
+        raise DeadlineExceeded(f"other requests keep changing the cart of {user!r}: retry", may_be_applied=True)
 
-    def _record_order(self, user: str, items: list[str]) -> None:
-        order = Order(uuid4(), datetime.now(UTC), items)
+    def _finish_checkout(self, user: str) -> None:
+        """If the cart is closed, buy it and open the next. That one keeps the items if any of them is sold out."""
+        found = self._carts.get(key_of(user, "cart"))
+        if not (cart := found.value) or not cart.is_closed:
+            return
+        following = Cart(new_id(), [])
         try:
-            self._orders.put(f"{group_of(user)}{order.placed_at:%Y-%m-%dT%H:%M:%S.%fZ}/{order.id}", order)
-        except RequestError as error:
-            if not error.may_be_applied:
-                self._put_back(items)
-            raise
-
-    def _put_back(self, items: list[str]) -> None:
-        for item in items:
-            with suppress(RequestError):  # Do not repeat it: it may have been applied.
-                self._stock.increment(item)
+            self._inventory.buy(key_of(user, f"orders/{cart.order_id}"), dict.fromkeys(cart.items, 1))
+        except SoldOut:
+            following.items = cart.items
+        with suppress(ConditionFailed):  # Another request has finished the checkout.
+            self._carts.put(key_of(user, "cart"), following, if_context=found.context, ttl_ms=CART_TTL)
 
 
 def run() -> None:
@@ -202,9 +224,8 @@ def run() -> None:
         user = shop.user_of(shop.log_in("ada")) or "guest"
         shop.add_to_cart(user, "tea")
         print(f"{user} bought {shop.check_out(user)}, gift wrap:", shop.flags.is_on("gift-wrap"))
-        with suppress(Refused):
-            latest, _ = shop.orders(user, limit=3)
-            print("latest orders:", [order.items for order in latest])
+        latest, _ = shop.orders(user, limit=3)
+        print("latest orders:", [order.items for order in latest])
         print("report written:", shop.write_stock_report("worker-1"))
 
 

@@ -15,6 +15,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
 SEPARATE_EXAMPLES = {"applications", "redis"}  # On these pages, each block belongs to another application.
+EXAMPLES = ROOT / "docs" / "examples"  # `make lint` omits these, because the lab also has a module named shop.
+PROGRAMS = [EXAMPLES / f"{name}.py" for name in ("idempotency", "migration", "purchases", "rate_limit", "shop")]
 INFERENCE = ROOT / "tests" / "client" / "typed_program.py"
 USER_PROGRAM = ROOT / "tests" / "client" / "user_program.py"
 PYRIGHT = Path(sys.prefix) / "pyright" / "node_modules" / ".bin" / "pyright"
@@ -45,8 +47,9 @@ def test_the_examples_pass_a_strict_type_check_that_infers_the_values_of_typed_h
             modules[-1].write_text(as_module(text, program))
 
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy", *FLAGS, *modules, INFERENCE, USER_PROGRAM],
+        [sys.executable, "-m", "mypy", *FLAGS, *modules, *PROGRAMS, INFERENCE, USER_PROGRAM],
         cwd=ROOT,
+        env=os.environ | {"MYPYPATH": str(EXAMPLES)},
         capture_output=True,
         text=True,
         check=False,

@@ -79,5 +79,5 @@ def test_the_shop_runs_with_the_tokens_of_its_guide(tmp_path: Path) -> None:
             capture_output=True, text=True, timeout=WITHIN_SECONDS, check=False,
         )  # fmt: skip
 
-    expected = "ada bought ['tea'], gift wrap: False\nlatest orders: [['tea']]\nreport written: True\n"
+    expected = "ada bought ['tea'], gift wrap: False\nlatest orders: [{'tea': 1}]\nreport written: True\n"
     assert (done.returncode, done.stdout) == (0, expected), done.stderr
