@@ -162,7 +162,10 @@ def test_the_span_of_an_unanswered_request_ends_at_its_deadline(recorder: Record
     fetch = FetchReplica(5, 100, 1, b"\0\1\7defaultkey")
     foreign_frame = Frame("another cluster", "non_member", 1, "a", 1, (fetch,), ((5, context()),))
 
-    with cluster_of(recorder) as cluster, RawClient(cluster.context, "inproc://a-peer") as non_member:
+    with (
+        cluster_of(recorder) as cluster,
+        RawClient(cluster.context, cluster.address("a").replace("client", "peer")) as non_member,
+    ):
         non_member.send_raw(codec.encode(foreign_frame))
 
         eventually(lambda: [span_attribute(span, "outcome") for span in recorder.spans] == ["unanswered"])

@@ -226,3 +226,32 @@ def test_the_django_example_passes_under_pytest_django(pytester: pytest.Pytester
     result = pytester.runpytest_subprocess("-p", "pytest_django.plugin", "--ds=site_settings")
 
     result.assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
+def test_faults_end_with_their_test_on_a_shared_cluster(pytester: pytest.Pytester) -> None:
+    tests = """
+@pytest.fixture(scope="module")
+def cluster(zdynamo_cluster_factory):
+    with zdynamo_cluster_factory() as cluster:
+        yield cluster
+
+@pytest.fixture
+def db(cluster):
+    yield cluster.client()
+    cluster.client().delete("k")
+
+def test_that_leaves_faults(cluster, db):
+    cluster.pause("a")
+    cluster.split("a", "b", "c")
+    cluster.lose_response()
+    cluster.lose_response(2)
+    cluster.wait_until_down("a")
+    assert 0
+
+def test_the_next(cluster, db):
+    cluster.wait_until_ready(within_s=0)
+    db.put("k", "v", w=3)
+"""
+
+    outcome(pytester, tests).assert_outcomes(passed=1, failed=1)

@@ -12,7 +12,7 @@ from pathlib import Path
 from struct import Struct
 
 from zdynamo.core.events import Now
-from zdynamo.system.monotonic import CLOCK, now_ms
+from zdynamo.system.monotonic import CLOCK, now_ms, now_ns
 
 TEST_CLOCK = "TEST_ZDYNAMO_CLOCK"
 SHIFT = Struct("<q")  # The format of the offset file.
@@ -39,3 +39,14 @@ def shifted_by(file: Path) -> Callable[[], Now]:
 
 
 now = shifted_by(Path(os.environ[TEST_CLOCK])) if TEST_CLOCK in os.environ else system_now
+
+
+class Clock:
+    """The clocks of a node's threads. A test cluster substitutes its own, so those threads must read no others."""
+
+    now: Callable[..., Now] = staticmethod(now)
+    now_ms: Callable[..., int] = staticmethod(now_ms)  # Monotonic.
+    now_ns: Callable[..., int] = staticmethod(now_ns)  # Monotonic.
+
+
+SYSTEM_CLOCK = Clock()

@@ -2,24 +2,34 @@
 
 import itertools
 import logging
+import os
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary, ref
 
 import zmq
 
-from zdynamo.client import AsyncClient, Client
+from zdynamo.client import AsyncClient, Client, embedded
+from zdynamo.client.api.validation import Duration
+from zdynamo.client.base import BaseClient
+from zdynamo.client.engine.driver import Driver
 from zdynamo.config.options import Config
 from zdynamo.errors import ConfigError
 from zdynamo.plurals import counted
 from zdynamo.server.log import LEVELS, Log
 from zdynamo.server.server import Server
 from zdynamo.server.threads.router import NodeFailed
+from zdynamo.simulation.network import OneWayLink
 from zdynamo.system import monotonic
+from zdynamo.system.backlog import AFTER_MS
 from zdynamo.system.processes import raise_file_limit
 from zdynamo.testkit.disk import MemoryDisk
+from zdynamo.testkit.faults import NodeClock, check_skip, filter_input, links_between
+from zdynamo.testkit.lost_responses import LostResponses
 from zdynamo.testkit.probes import change_member, missing, states, topology_of
 from zdynamo.testkit.shape import NODES_MAX, Shape
 
@@ -52,7 +62,7 @@ class Logging(Log):
 class InProcessCluster(AbstractContextManager["InProcessCluster"]):
     """A cluster of nodes named `a`, `b`, `c` and so on. A node's data survives restarts.
 
-    Nodes and clients share the ZeroMQ context `context`. The inproc addresses are valid only in that context.
+    Any client in this process can use its `addresses`. Nodes and clients share the ZeroMQ context `context`.
     """
 
     def __init__(self, shape: Shape | None = None, *, spans: "TracerProvider | None" = None) -> None:
@@ -72,6 +82,17 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._clients: list[Client | AsyncClient] = []
         self._gateways = ExitStack()
         self._closed = False
+        self._clocks: dict[str, NodeClock] = {}
+        self._skipped_ms = 0
+        self._cut: set[OneWayLink] = set()
+        self._is_disturbed = False  # There has been a pause or a partition since `wait_until_ready` began.
+        self._lost_responses = LostResponses()
+        self._drivers: WeakKeyDictionary[Driver, ref[BaseClient] | None] = WeakKeyDictionary()  # See `_adopt`.
+        self._drivers_lock = threading.Lock()
+        for number in itertools.count(1):  # Clusters that are open at the same time need different addresses.
+            self._prefix = "inproc://" if number == 1 else f"inproc://{number}/"
+            if embedded.clusters.setdefault((os.getpid(), self.address("a")), self) is self:
+                break
         try:
             for name in self.shape.names:
                 self._start(name)
@@ -86,11 +107,11 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The public addresses of the running nodes, for `Client(*addresses, context=cluster.context)`."""
+        """The public addresses of the running nodes, for `Client(*addresses)` or `ZDYNAMO_NODES`."""
         return tuple(self.address(name) for name in self._servers)
 
     def address(self, name: str) -> str:
-        return f"inproc://{name}-client"
+        return f"{self._prefix}{name}-client"
 
     def client(self, *names: str, deadline_ms: int = 5_000) -> Client:
         """Return a client that bootstraps from the named nodes, or from all. It is closed with the cluster."""
@@ -118,17 +139,74 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
     def stop(self, name: str) -> None:
         """Stop a node gracefully, like SIGTERM. Use `wait_until_down` to wait until its peers notice."""
         self._require_running(name)
+        self._clocks[name].is_running.set()
         self._servers.pop(name).stop()
 
     def kill(self, name: str) -> None:
         """Crash a node, like `kill -9`. Committed writes survive, and uncommitted work is lost."""
         self._require_running(name)
         self._disks[name].store.cut_off()
+        self._clocks[name].is_running.set()
         server = self._servers.pop(name)
         with suppress(NodeFailed):  # The node fails on its next commit.
             server.wait()
         with suppress(NodeFailed):
             server.stop()
+
+    def pause(self, name: str) -> None:
+        """Freeze a node, like SIGSTOP. Its connections stay open, and its messages wait until `resume`."""
+        self._require_running(name)
+        if name not in self._unpaused():
+            raise ValueError(f"the node {name} is already paused: resume it first")
+        self._is_disturbed = True
+        self._clocks[name].is_running.clear()
+
+    def resume(self, name: str) -> None:
+        """Let a paused node continue, like SIGCONT."""
+        self._require_running(name)
+        if name in self._unpaused():
+            raise ValueError(f"the node {name} is not paused")
+        self._clocks[name].is_running.set()
+
+    def isolate(self, name: str) -> None:
+        """Cut off one node from all others. Clients still reach it."""
+        self._require_known(name)
+        self.split([name], self._disks.keys() - {name})
+
+    def split(self, *sides: Iterable[str]) -> None:
+        """Partition the nodes, as in `split("ab", "c")`. Each must be on exactly one side. Clients reach all sides."""
+        self._cut |= links_between(sides, self._disks)
+        self._is_disturbed = True
+
+    def lose_response(self, nth: int = 1, *, bucket: str | None = None) -> threading.Event:
+        """Apply the `nth` successful write from now, but make its call raise `OutcomeUnknown` immediately.
+
+        The writes of all clients count, or with `bucket` only those to that bucket. Each key of a batch counts as one
+        write. Failed conditions and lock renewals do not count.
+
+        Returns:
+            An event that is set once the response has been lost.
+        """
+        return self._lost_responses.plan(nth, bucket)
+
+    def heal(self) -> None:
+        """Undo `isolate`, `split` and `lose_response`. Paused and stopped nodes are unaffected."""
+        self._cut = set()
+        self._lost_responses.cancel()
+
+    def skip_time(self, ms: Duration) -> None:
+        """Advance the clocks of all nodes and locks by `ms` without waiting, so that values and leases expire."""
+        ms = check_skip(ms)
+        # For `AFTER_MS` after a long gap, a node refuses requests as late. Short final steps skip that period too.
+        short_ms = min(ms // 3, AFTER_MS * 6 // 10)
+        for (_, address), cluster in list(embedded.clusters.items()):
+            embedded.skipped_ms[address] += ms * (cluster is self)
+        for step_ms in (ms - 2 * short_ms, short_ms, short_ms):
+            self._skipped_ms += step_ms
+            for name in self._unpaused():
+                topology_of(self.context, self.address(name))  # Waits until the node has read its clock.
+        for driver in self._adopted():  # A client dates writes and bulk deletions by the nodes' time.
+            driver._core._discovery.clock_offset_ms += ms
 
     def start(self, name: str, *, empty: bool = False) -> None:
         """Restart a stopped node without waiting for it to be ready. If `empty` is True, erase its data first."""
@@ -184,13 +262,15 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
             )
             return list(itertools.chain.from_iterable(found))
 
+        self._is_disturbed = bool(self._cut) or len(self._unpaused()) < len(self._servers)
         self._wait(unmet_conditions, within_s)
 
     def wait_until_down(self, name: str, within_s: float = WITHIN_S) -> None:
-        """Wait until every running node has marked `name` down. Raises: NotReady."""
+        """Wait until the running nodes have marked `name` down. Paused nodes are not asked. Raises: NotReady."""
+        observers = [other for other in self._unpaused() if not (other == name and self._cut)]
 
         def unmet_conditions() -> list[str]:
-            topologies = {other: topology_of(self.context, self.address(other)) for other in self._servers}
+            topologies = {other: topology_of(self.context, self.address(other)) for other in observers}
             seen = {other: states(topology).get(name) for other, topology in topologies.items() if topology}
             return [f"{other} sees {name} as {state}" for other, state in seen.items() if state != "down"]
 
@@ -208,12 +288,49 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._closed = True
         with ExitStack() as stack:
             stack.callback(self._end_context)
+            stack.callback(self._release_addresses)
             self._release()
             for name in list(self._servers):
                 stack.callback(self.stop, name)
             for client in self._clients:
                 stack.callback(client._shut_down)  # Unlike AsyncClient.close, this needs no event loop.
             stack.callback(self._gateways.close)
+
+    def _end_faults(self) -> None:
+        """Resume the paused nodes and heal the cluster."""
+        for clock in self._clocks.values():
+            clock.is_running.set()
+        self.heal()
+
+    def _adopt(self, client: BaseClient, driver: Driver) -> None:
+        """Register a client's new driver. If the client has no `context`, it is disconnected with the cluster."""
+        self._lost_responses.intercept(driver)
+        with self._drivers_lock:
+            self._drivers[driver] = None if client._context else ref(client)
+
+    def _adopted(self) -> dict[Driver, ref[BaseClient] | None]:
+        with self._drivers_lock:
+            return dict(self._drivers)
+
+    def _release_addresses(self) -> None:
+        """Free the addresses, and disconnect clients so that their next call finds the next cluster there."""
+        for key in [key for key, cluster in list(embedded.clusters.items()) if cluster is self]:
+            del embedded.clusters[key]
+        for driver, weak_client in self._adopted().items():
+            if weak_client:
+                if client := weak_client():
+                    client._disconnect()
+                driver.close()
+
+    def _unpaused(self) -> list[str]:
+        return [name for name in self._servers if self._clocks[name].is_running.is_set()]
+
+    def _is_cut(self, name: str, sender: str) -> bool:
+        """Return True if the node `name` cannot receive from the node that has this ID or client address."""
+        return bool(self._cut) and any(
+            (other, name) in self._cut and sender in (disk.folder.load().node, self.address(other))
+            for other, disk in list(self._disks.items())
+        )
 
     def _start(self, name: str, *, replace: str = "", auto_join: bool = True) -> None:
         seeds = tuple(self.address(other) for other in self._servers)
@@ -222,19 +339,23 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         config.cluster.auto_join &= auto_join
         disk = self._disks.setdefault(name, MemoryDisk())
         disk.store.reopen()
-        server = self._servers[name] = self._bound(config, disk)
+        clock = self._clocks[name] = NodeClock(lambda: self._skipped_ms)
+        server = self._servers[name] = self._bound(config, disk, clock)
+        filter_input(server.loops, partial(self._is_cut, name))
+        embedded.clusters[os.getpid(), self.address(name)] = self
         server.start()
 
     def _config(self, name: str, seeds: tuple[str, ...], *, found: bool, replace: str) -> Config:
-        return self.shape.config(name, f"inproc://{name}", seeds, found=found, replace=replace)
+        return self.shape.config(name, self._prefix + name, seeds, found=found, replace=replace)
 
-    def _bound(self, config: Config, disk: MemoryDisk) -> Server:
+    def _bound(self, config: Config, disk: MemoryDisk, clock: NodeClock) -> Server:
         """Create the server, retrying while ZeroMQ releases the previous instance's addresses."""
         end = monotonic.now_s() + RELEASE_S
         while True:
             try:
                 return Server(
-                    config, self.context, disk.store, directory=disk.folder, create_log=Logging, spans=self._spans
+                    config, self.context, disk.store, directory=disk.folder, create_log=Logging, spans=self._spans,
+                    clock=clock,
                 )  # fmt: skip
             except ConfigError:
                 if monotonic.now_s() > end:
@@ -260,10 +381,10 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         if name in self._servers:
             raise ValueError(f"the node {name} is running: use leave(), or call kill() first")
         self._require_known(name)
-        if not self._servers:
+        if not self._unpaused():
             raise ValueError("no node is running: start one first")
         self.wait_until_down(name)
-        return min(self._servers)
+        return min(self._unpaused())
 
     def _release(self) -> None:
         """Clean up nodes that have left the cluster. Raises: NodeFailed if a leaving node crashed."""

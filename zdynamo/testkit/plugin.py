@@ -22,6 +22,7 @@ SEEDS = "zdynamo_seeds(count): run the test with the seeds 0 to count - 1, each 
 SEED = "zdynamo_seed"  # The name of the seed fixture.
 DEFAULT_SEED = 0
 SIMULATIONS = "_zdynamo_simulations"  # The attribute of a test that lists its simulations, for its failure report.
+CLUSTERS = "_zdynamo_clusters"  # The attribute of the pytest configuration that lists the factory's clusters.
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -57,8 +58,25 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             report.sections.append(("zdynamo simulation", "\n".join(lines)))
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown(item: pytest.Item) -> None:
+    """End a test's faults before its fixtures clean up, because other tests may share its clusters."""
+    for cluster in getattr(item.config, CLUSTERS, []):
+        cluster._end_faults()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Wait until the clusters that are still open have recovered from the faults of the previous test."""
+    clusters = getattr(item.config, CLUSTERS, [])
+    clusters[:] = [cluster for cluster in clusters if not cluster._closed]
+    for cluster in clusters:
+        if cluster._is_disturbed:
+            cluster.wait_until_ready()
+
+
 @pytest.fixture(scope="session")
-def zdynamo_cluster_factory() -> Iterator[Callable[..., InProcessCluster]]:
+def zdynamo_cluster_factory(pytestconfig: pytest.Config) -> Iterator[Callable[..., InProcessCluster]]:
     """Provide a cluster factory that accepts the same arguments as the `zdynamo` marker.
 
     Example:
@@ -72,6 +90,7 @@ def zdynamo_cluster_factory() -> Iterator[Callable[..., InProcessCluster]]:
         def factory(**shape: Any) -> InProcessCluster:
             cluster = InProcessCluster(_shape(shape))
             stack.callback(cluster.close)  # In case the caller does not use `with`.
+            vars(pytestconfig).setdefault(CLUSTERS, []).append(cluster)
             try:
                 cluster.wait_until_ready()
             except BaseException:

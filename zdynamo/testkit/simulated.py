@@ -1,12 +1,13 @@
 """A simulated cluster with virtual time and fault injection. The same seed reproduces the same run."""
 
-import itertools
+import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import fields
 from random import Random
 from typing import Any, Literal
 
+from zdynamo.client.api.validation import Duration
 from zdynamo.core.membership.cluster_state import random_id
 from zdynamo.core.membership.events import SavedMembership
 from zdynamo.core.node import Node
@@ -17,10 +18,12 @@ from zdynamo.protocol.client import ChangeMember, ClientAnswer, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.server.settings import limits_of, timing_of
 from zdynamo.simulation.checks.cluster_invariants import all_own
-from zdynamo.simulation.network import between
 from zdynamo.simulation.simulator import CLIENT, Simulation
+from zdynamo.system.backlog import AFTER_MS
 from zdynamo.testkit import mechanisms
+from zdynamo.testkit.faults import check_skip, links_between
 from zdynamo.testkit.inspection import Inspector, Message, Ring, StoredCopy, Topic
+from zdynamo.testkit.lost_responses import LostResponses
 from zdynamo.testkit.mechanisms import Mechanism
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
@@ -59,6 +62,7 @@ class SimulatedCluster:
         self._has_fixed_ids = has_fixed_ids
         self._inspector = Inspector(self.simulation)
         self._clients: list[VirtualClient] = []
+        self._lost_responses = LostResponses()
         self._faults: list[tuple[int, str]] = []
         first, *others = self.shape.names
         self._add(first)
@@ -112,6 +116,7 @@ class SimulatedCluster:
         client = VirtualClient(
             self.simulation, self.names, random=random, beside=beside, deadline_ms=deadline_ms, via=via
         )
+        self._lost_responses.intercept(client._virtual_driver)
         self._clients.append(client)
         return client
 
@@ -156,12 +161,8 @@ class SimulatedCluster:
     def split(self, *sides: Iterable[str]) -> None:
         """Partition the network, as in `split("ab", "c")`. Each node must be on exactly one side."""
         groups = [tuple(side) for side in sides]
-        named = sorted(itertools.chain.from_iterable(groups))
-        if named != sorted(self.names):
-            raise ValueError(f"the sides contain {', '.join(named)}: name each of {', '.join(self.names)} once")
+        self.simulation.network.cut |= links_between(groups, self.names)
         self._record_fault(f"split {' | '.join(' '.join(group) for group in groups)}")
-        for side, beyond in itertools.combinations(groups, 2):
-            self.simulation.network.cut |= between(side, beyond)
 
     def disturb(self, *, loss: float = 0.0, duplication: float = 0.0, delay_ms: tuple[int, int] = (1, 5)) -> None:
         """Set the probabilities of loss and duplication between nodes, and the delay range of all messages."""
@@ -192,8 +193,22 @@ class SimulatedCluster:
             self.simulation.network.cut.discard(link)
             self.simulation.network.slow.pop(link, None)
 
+    def lose_response(self, nth: int = 1, *, bucket: str | None = None) -> threading.Event:
+        """Apply the `nth` successful write from now, but make its call raise `OutcomeUnknown` immediately.
+
+        The writes of all clients count, or with `bucket` only those to that bucket. Each key of a batch counts as one
+        write. Failed conditions and lock renewals do not count.
+
+        Returns:
+            An event that is set once the response has been lost.
+        """
+        has_happened = self._lost_responses.plan(nth, bucket)
+        self._record_fault(f"lose the response to write {nth} from now")
+        return has_happened
+
     def heal(self) -> None:
-        """Undo `cut`, `isolate`, `split`, `disturb` and `delay`. Clock skew and stopped nodes are unaffected."""
+        """Undo `cut`, `isolate`, `split`, `disturb`, `delay` and `lose_response`. Nodes and clocks are unaffected."""
+        self._lost_responses.cancel()
         self._record_fault("heal")
         self.simulation.network.heal()
 
@@ -280,6 +295,20 @@ class SimulatedCluster:
             raise ValueError(f"ms is {ms!r}: pass a whole number of milliseconds")
         self._record_fault(f"skew clock of {self._known(name)} by {ms} ms")
         self.simulation.clock_skew_ms[name] = ms
+
+    def skip_time(self, ms: Duration) -> None:
+        """Pause all nodes for `ms`, so that values and leases expire. With idle clients, this takes no real time.
+
+        The simulation then runs for one more second, in which the nodes refuse requests that may have waited for them.
+        """
+        ms, names = check_skip(ms), self._unpaused()
+        self._record_fault(f"skip {ms} ms")
+        for name in names:
+            self.simulation.pause(name)
+        self.run(ms)
+        for name in names:
+            self.simulation.resume(name)
+        self.run(AFTER_MS)
 
     def purge_tombstones(self) -> int:
         """Erase all tombstones from the running nodes, and return their number.

@@ -19,7 +19,7 @@ def test_each_bucket_is_listed_once_with_its_source_and_state():
         awaited=(AwaitedBucket(creating, "c is down"), AwaitedBucket(replace(creating, settings=Bucket("a")), "later")),
     )
 
-    with Client("inproc://unused") as client:
+    with Client("ipc://unused") as client:
         listed = buckets(client).read(reported)
 
     assert listed == [
@@ -33,7 +33,7 @@ def test_each_bucket_is_listed_once_with_its_source_and_state():
 
 
 def test_exist_ok_joins_a_creation_in_progress_by_repeating_its_settings():
-    with Client("inproc://unused") as client:
+    with Client("ipc://unused") as client:
         steps = create_bucket(client, "b", r=1, exist_ok=True)
         next(steps)
 

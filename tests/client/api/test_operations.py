@@ -28,7 +28,7 @@ expire = partial(operations.expire, key="k")
 @pytest.fixture
 def handle():
     """A handle of the bucket `own`. The tests build its calls without submitting them."""
-    with Client("inproc://unused", deadline_ms=900) as client:
+    with Client("ipc://unused", deadline_ms=900) as client:
         yield client.bucket("own")
 
 

@@ -165,10 +165,8 @@ class LoopClient(AsyncClient):
             self._io = super()._driver()
         return self._io
 
-    def _open(self) -> Driver:
-        return IoLoop(
-            self._core_factory(), context=self._context, credentials=self._credentials, report=self.report_io_error
-        )
+    def _new_driver(self, context: "zmq.Context[Any] | None") -> Driver:
+        return IoLoop(self._core_factory(), context=context, credentials=self._credentials, report=self.report_io_error)
 
     def _delivery(self) -> LoopDelivery:
         if self._direct_delivery is None:

@@ -24,7 +24,7 @@ from zdynamo.protocol.client import Topology
 from zdynamo.protocol.gossip import heartbeat_topic, topics_for
 from zdynamo.protocol.internal import View
 from zdynamo.security.tokens import OPEN, Credential
-from zdynamo.server.clock import now
+from zdynamo.server.clock import SYSTEM_CLOCK, Clock
 from zdynamo.server.log import Log
 from zdynamo.server.net.loopback import is_on_other_machine
 from zdynamo.server.net.seeds import Seeds
@@ -71,9 +71,11 @@ class Router:
         resolver: NameResolver,
         credentials: tuple[Credential, ...] = (OPEN,),
         loopback_problem: str = "",
+        clock: Clock = SYSTEM_CLOCK,
     ) -> None:
         """Set up polling. `subs` has one socket per key that members may use, and `credentials` are for seeds."""
         self._membership = membership
+        self._clock = clock
         self._loopback_problem = loopback_problem  # Why other machines cannot reach this node. Empty if they can.
         self._pub = pub
         self._subs = subs
@@ -108,14 +110,14 @@ class Router:
 
     def start(self) -> None:
         """Start the membership. `run` does this itself."""
-        self._apply(self._membership.start(now()))
+        self._apply(self._membership.start(self._clock.now()))
 
     def run_once(self) -> None:
         """Run one iteration without waiting for input. Raises NodeFailed."""
         self._turn(waits=False)
 
     def _turn(self, *, waits: bool = True) -> bool:
-        wait_ms = max(0, self._membership.next_due_ms - now().monotonic_ms) if waits else 0
+        wait_ms = max(0, self._membership.next_due_ms - self._clock.now().monotonic_ms) if waits else 0
         for ready, _ in self._poller.poll(wait_ms):
             if ready is self._news:
                 for parts in waiting(ready, MESSAGES_MAX):
@@ -130,7 +132,7 @@ class Router:
                 for response in self._seeds.answers(ready):
                     self._check_reachable(response)
                     self._step(response)
-        moment = now()
+        moment = self._clock.now()
         if self._resolver.in_use and moment.monotonic_ms >= self._dns_check_at_ms:
             self._apply_dns_changes()
         if self._unsaved is not None and moment.monotonic_ms >= self._save_retry_at_ms:
@@ -171,12 +173,12 @@ class Router:
 
     def _apply_dns_changes(self) -> None:
         """Apply DNS changes: resubscribe to members that moved, and query seeds whose names now resolve."""
-        self._dns_check_at_ms = now().monotonic_ms + DNS_CHECK_MS
+        self._dns_check_at_ms = self._clock.now().monotonic_ms + DNS_CHECK_MS
         self._subscribe()
         self._seeds.retry_deferred()
 
     def _step(self, event: MembershipEvent) -> None:
-        self._apply(self._membership.step(event, now()))
+        self._apply(self._membership.step(event, self._clock.now()))
 
     def _apply(self, effects: list[MembershipEffect]) -> None:
         is_saved = True
@@ -219,7 +221,7 @@ class Router:
             if self._saved is None or not state.can_defer_save(self._saved):
                 raise
             self._log.throttled("error", "membership.not_saved", {"reason": str(failure)})
-            self._unsaved, self._save_retry_at_ms = state, now().monotonic_ms + SAVE_RETRY_MS
+            self._unsaved, self._save_retry_at_ms = state, self._clock.now().monotonic_ms + SAVE_RETRY_MS
             return state.vote == self._saved.vote
         self._saved, self._unsaved = state, None
         return True
