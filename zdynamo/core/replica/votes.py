@@ -152,7 +152,7 @@ class Votes:
 
     def complete(self, partition: int, placement: Placement) -> None:
         """Record that the local copy has every register, promise and horizon that a majority has."""
-        self._mark(partition, majority_of(placement.readers[partition]))
+        self._restart_vouching(partition, majority_of(placement.readers[partition]))
         self._forget_gaps(partition)
         self._save_salvage()
 
@@ -179,7 +179,7 @@ class Votes:
                 self._salvage.majorities[number] = majority
             else:
                 self._forget_gaps(number)
-                self._mark(number, majority)
+                self._restart_vouching(number, majority)
         if self._is_admitted:
             self._salvage.former_ids = ()
         self._voter.layout = placement.layout
@@ -195,7 +195,7 @@ class Votes:
             if majority := self._saved_majority(number):
                 self._salvage.gaps[number] = self.gaps(number) + part
                 self._salvage.majorities[number] = majority
-                self._mark(number, 0)
+                self._restart_vouching(number, 0)
         self._salvage.former_ids += (self.voter_id,)
         self._voter.voter_id = self._draw_voter_id().voter_id
         self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
@@ -213,7 +213,7 @@ class Votes:
         self._salvage = _Salvage(self._salvage.voter)
         self._save_salvage()
         for number in self._partitions:
-            self._mark(number, 0)
+            self._restart_vouching(number, 0)
         if self._store.get(VOTER_KEY) is not None:
             self._store.put(VOTER_KEY, msgpack.encode(self._voter), synced=True)
         if self._placement:
@@ -258,7 +258,7 @@ class Votes:
         self._nonce += 1
         return _Voter(self._nonce % 2**62 + 1)
 
-    def _mark(self, partition: int, majority: int) -> None:
+    def _restart_vouching(self, partition: int, majority: int) -> None:
         """Set the majority after a new layout or a catch-up. Other voters may have formed the earlier quorums."""
         self._first_vouched_terms[partition] = self.promised(partition)
         if majority != self._partitions[partition].majority:
