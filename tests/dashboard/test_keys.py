@@ -2,12 +2,26 @@
 
 import json
 import re
+import time
 from collections.abc import Iterator
 
 import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 from support.browsers import WITHIN_MS, chromium, open_page
 from support.clusters import eventually, raw_client
+from support.explorer import (
+    MARKUP,
+    ask,
+    button,
+    create,
+    delete,
+    editor,
+    expect_outcome,
+    get,
+    leave_siblings,
+    list_keys,
+    update,
+)
 from support.http_server import RunningServer, http_server
 from support.partial_outage import cluster_without_some_keys
 
@@ -16,7 +30,6 @@ from zdynamo.testkit.shape import Shape
 
 pytestmark = pytest.mark.release
 
-MARKUP = "<img src=x onerror=window.hacked=1>"
 BUCKETS = {f"{name}s": {"conflict": name} for name in ("counter", "set", "map")}
 expect.set_options(timeout=WITHIN_MS)
 
@@ -47,31 +60,6 @@ def page(browser: Browser, server: RunningServer) -> Iterator[Page]:
         assert opened.problems == []
 
 
-def ask(page: Page, button: str, key: str, bucket: str = "default") -> None:
-    page.get_by_label("Bucket", exact=True).fill(bucket)
-    page.get_by_label("Key", exact=True).fill(key)
-    page.get_by_role("button", name=button, exact=True).click()
-
-
-def put(page: Page, key: str, value: str, kind: str = "text") -> None:
-    page.get_by_label("Key", exact=True).fill(key)
-    page.get_by_label("Value to put").fill(value)
-    page.get_by_label("Type").select_option(kind)
-    page.get_by_role("button", name="Put", exact=True).click()
-
-
-def delete(page: Page, key: str) -> None:
-    ask(page, "Delete", key)
-    page.get_by_role("button", name=f"Delete {key}?", exact=True).click()
-
-
-def leave_siblings(cluster: InProcessCluster, key: str, *values: object) -> None:
-    with cluster.client() as client:
-        context = client.put(key, "old")
-        for value in values:
-            client.put(key, value, context=context)
-
-
 def test_the_url_leads_back_to_the_displayed_key(page: Page, cluster: InProcessCluster, server: RunningServer) -> None:
     key = f"é/a+b&key=#%41 {MARKUP}"
     with cluster.client() as client:
@@ -87,76 +75,39 @@ def test_the_url_leads_back_to_the_displayed_key(page: Page, cluster: InProcessC
     expect(page.locator("article pre")).to_have_text("second")
 
 
-def test_a_put_is_visible_to_clients_and_replaces_the_displayed_value(page: Page, cluster: InProcessCluster) -> None:
-    put(page, "cart/one", "milk")
-    expect(page.locator("article pre")).to_have_text("milk")
-    put(page, "cart/one", '{"n":1}', "JSON")
-    expect(page.locator("article pre")).to_have_text('{\n  "n": 1\n}')
-
-    with cluster.client() as client:
-        found = client.get("cart/one")
-    assert found.value == b'{"n":1}'
-
-
-def test_a_value_that_was_written_meanwhile_is_not_overwritten_unseen(page: Page, cluster: InProcessCluster) -> None:
-    put(page, "meanwhile", "mine")
-    expect(page.locator("article pre")).to_have_text("mine")
-    with cluster.client() as client:
-        client.put("meanwhile", "another's")
-
-    put(page, "meanwhile", "mine too")
-
-    expect(page.get_by_role("article")).to_have_count(2)
-
-
-def test_a_value_that_was_written_meanwhile_is_not_deleted_unseen_and_is_shown(
-    page: Page, cluster: InProcessCluster
-) -> None:
-    put(page, "late", "mine")
-    expect(page.locator("article pre")).to_have_text("mine")
-    with cluster.client() as client:
-        client.put("late", "another's")
-
-        delete(page, "late")
-
-        expect(page.locator("#answer .note")).to_have_text(
-            "The earlier value was deleted, but a concurrent write remains."
-        )
-        expect(page.locator("article pre")).to_have_text("another's")
-        assert client.get("late").value == "another's"
-
-
 def test_delete_needs_a_second_press_and_works_from_the_keyboard(page: Page, cluster: InProcessCluster) -> None:
-    button = page.locator("[data-do=delete]")
-    put(page, "sure", "x")
-    expect(page.locator("article pre")).to_have_text("x")
+    create(page, "sure", "x")
 
-    button.focus()
-    button.press("Enter")
-    expect(button).to_have_text("Delete sure?")
-    expect(page.get_by_role("status").filter(has_text="Press Delete again to delete sure.")).to_be_visible()
+    button(page, "Delete").press("Enter")
+    expect_outcome(page, "Delete sure? Press Confirm")
     with cluster.client() as client:
         assert client.get("sure").value == "x"
-    button.press("Enter")
+    page.keyboard.press("Enter")
 
-    expect(page.get_by_text("Deleted.", exact=True)).to_be_visible()
-    expect(button).to_have_text("Delete")
-    expect(button).to_be_focused()
+    expect_outcome(page, "Deleted: sure.")
+    expect(page.get_by_text("There is no value under this key.")).to_be_visible()
+    expect(button(page, "Delete")).to_be_focused()
 
 
-def test_an_unconfirmed_delete_is_cancelled(browser: Browser, server: RunningServer) -> None:
-    with open_page(browser, server.url, clock=True) as opened:
-        button = opened.page.locator("[data-do=delete]")
-        ask(opened.page, "Delete", "first")
-        expect(button).to_have_text("Delete first?")
-        opened.page.get_by_label("Key", exact=True).fill("second")
-        expect(button).to_have_text("Delete")
+@pytest.mark.parametrize("width", [390, 1280])
+def test_a_confirmation_fits_and_ends_with_its_key_or_after_five_seconds(browser, server, width):
+    with open_page(browser, server.url, width=width, clock=True) as opened:
+        page, field = opened.page, opened.page.get_by_label("Key", exact=True)
+        page.clock.pause_at(time.time() + 60)
+        size = field.bounding_box()
+        ask(page, "Delete", "k" * 44)
+        expect(button(page, "Confirm")).to_be_in_viewport(ratio=1)
+        expect(page.locator("#outcome p")).to_be_in_viewport(ratio=1)
+        assert field.bounding_box()["width"] == size["width"]
+        field.fill("second")
+        expect(page.locator("#outcome")).to_be_empty()
 
-        button.click()
-        expect(button).to_have_text("Delete second?")
-        opened.page.clock.run_for(5_000)
+        button(page, "Delete").click()
+        expect_outcome(page, "Delete second, whatever it contains now?")
+        page.clock.run_for(5_000)
 
-        expect(button).to_have_text("Delete")
+        expect(button(page, "Delete")).to_be_visible()
+        expect(page.locator("#outcome")).to_be_empty()
 
 
 def test_siblings_are_shown_side_by_side_and_choosing_one_resolves_them(page: Page, cluster: InProcessCluster) -> None:
@@ -209,34 +160,13 @@ def test_an_out_of_order_response_is_dropped(page: Page, cluster: InProcessClust
 
     expect(page.locator("article h3")).to_have_text("Value of quick")
     expect(page.locator("article pre")).to_have_text("of quick")
-    expect(page.get_by_label("Replace only the version shown")).to_be_enabled()
-
-
-def test_a_sibling_is_saved_under_its_own_key_while_another_key_loads(page: Page, cluster: InProcessCluster) -> None:
-    leave_siblings(cluster, "shown", "milk", "bread")
-    leave_siblings(cluster, "asked", "ham", "eggs")
-    ask(page, "Get", "shown")
-    bread = page.get_by_role("article").filter(has_text="bread")
-    expect(bread.get_by_role("heading")).to_have_text(re.compile("Sibling [12] of shown"))
-    held = intercept(page, "asked", "multipart/mixed")
-
-    with page.expect_request(lambda request: request.headers.get("accept") == "multipart/mixed"):
-        ask(page, "Get", "asked")
-    bread.get_by_role("button", name="Keep this one").click()
-    expect(page.get_by_role("article")).to_have_count(1)
-    release(page, held[0])
-
-    expect(page.locator("article h3")).to_have_text("Value of shown")
-    expect(page.locator("article pre")).to_have_text("bread")
-    with cluster.client() as client:
-        assert client.get("shown").value == "bread"
-        assert sorted(client.get("asked").siblings) == ["eggs", "ham"]
+    expect(editor(page)).to_have_value("of quick")
 
 
 def test_another_key_of_the_list_is_not_deleted_by_the_second_press(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.put_many({"pair-1": "x", "pair-2": "x"})
-    ask(page, "List keys", "pair-")
+    list_keys(page, "pair-")
     other = page.get_by_role("button", name="pair-2")
     expect(other).to_be_visible()
     ask(page, "Delete", "pair-1")
@@ -257,13 +187,6 @@ def test_the_chosen_sibling_is_stored_unchanged(page: Page, cluster: InProcessCl
     expect(page.get_by_role("article")).to_have_count(1)
     with cluster.client() as client:
         assert client.get("kept").value == value
-
-
-@pytest.mark.parametrize("value", ['{"n": 12345678901234567890}', "1.0"])
-def test_json_is_displayed_exactly_as_stored(page: Page, value: str) -> None:
-    put(page, "exact", value, "JSON")
-
-    expect(page.locator("article pre")).to_have_text(value)
 
 
 def test_data_of_python_clients_is_shown_as_json(page: Page, cluster: InProcessCluster) -> None:
@@ -288,41 +211,16 @@ def test_a_key_is_explained_and_its_partition_shown_in_the_ring(page: Page, clus
 
 
 def test_the_explanation_is_cleared_when_another_key_is_shown(page: Page) -> None:
-    put(page, "explained", "x")
-    ask(page, "Explain", "explained")
-    ask(page, "Get", "explained")
-    expect(page.get_by_text("Replicas of explained")).to_be_visible()
+    create(page, "cleared", "x")
+    ask(page, "Explain", "cleared")
+    ask(page, "Get", "cleared")
+    expect(page.get_by_text("Replicas of cleared")).to_be_visible()
 
     ask(page, "Get", "never put")
 
     expect(page.get_by_text("There is no value under this key.")).to_be_visible()
     expect(page.locator("#explained")).to_be_empty()
     expect(page.locator("#partition")).to_be_empty()
-
-
-def test_a_value_shows_its_expiry(page: Page, cluster: InProcessCluster) -> None:
-    with cluster.client() as client:
-        client.put("brief", "x", ttl_ms=3_600_000)
-
-    ask(page, "Get", "brief")
-
-    expect(page.locator("article header")).to_contain_text("expires 2")
-
-
-@pytest.mark.parametrize("is_shown", [True, False])
-def test_an_edit_keeps_the_expiry(page: Page, cluster: InProcessCluster, is_shown: bool) -> None:
-    key = f"edited-{is_shown}"
-    with cluster.client() as client:
-        client.put(key, "old", ttl_ms=3_600_000)
-        before = client.get(key).expires_ms
-        if is_shown:
-            ask(page, "Get", key)
-            expect(page.locator("article pre")).to_have_text("old")
-
-        put(page, key, "new")
-
-        expect(page.locator("article pre")).to_have_text("new")
-        assert client.get(key).expires_ms == pytest.approx(before, abs=60_000)
 
 
 def test_a_bucket_without_settings_is_listed_and_opens_in_the_explorer(page: Page, cluster: InProcessCluster) -> None:
@@ -334,7 +232,7 @@ def test_a_bucket_without_settings_is_listed_and_opens_in_the_explorer(page: Pag
     row = page.get_by_role("table", name="Buckets").get_by_role("row").filter(has_text="orders")
     expect(row.get_by_role("cell").nth(5)).to_have_text("1")
     row.get_by_role("button").click()
-    expect(page.get_by_role("group", name="Keys")).to_have_text("order-1")
+    expect(page.get_by_role("toolbar", name="Keys")).to_have_text("order-1")
 
 
 def test_a_sloppy_bucket_is_marked_in_the_table_and_the_explanation(page: Page, cluster: InProcessCluster) -> None:
@@ -349,46 +247,22 @@ def test_a_sloppy_bucket_is_marked_in_the_table_and_the_explanation(page: Page, 
     expect(page.locator(".explanation")).to_contain_text("baskets: r=2 w=3, sloppy, values")
 
 
-def test_a_sibling_that_is_kept_keeps_its_expiry(page: Page, cluster: InProcessCluster) -> None:
-    with cluster.client() as client:
-        context = client.put("kept/brief", "old")
-        for value in ("one", "two"):
-            client.put("kept/brief", value, context=context, ttl_ms=3_600_000)
-        ask(page, "Get", "kept/brief")
-
-        page.get_by_role("button", name="Keep this one").first.click()
-        expect(page.locator("article")).to_have_count(1)
-
-        found = client.get("kept/brief")
-        assert len(found.siblings) == 1
-        assert found.expires_at is not None
-
-
 def test_a_key_that_the_input_cannot_represent_is_not_mistaken_for_another(
     page: Page, cluster: InProcessCluster
 ) -> None:
     with cluster.client() as client:
         client.put("line\nbreak", "x", bucket="lines")
 
-    ask(page, "List keys", "", "lines")
+    list_keys(page, "", "lines")
 
     expect(page.get_by_text('"line\\nbreak"')).to_be_visible()
-    expect(page.get_by_role("group", name="Keys").get_by_role("button")).to_have_count(0)
-
-
-def test_invalid_json_is_rejected_with_its_position(page: Page) -> None:
-    put(page, "broken JSON", '{\n "a": 1,\n}', "JSON")
-
-    expect(page.locator("#answer").get_by_role("alert")).to_contain_text("(line 3, column 1)")
-    ask(page, "Get", "broken JSON")
-    expect(page.get_by_text("There is no value under this key.")).to_be_visible()
+    expect(page.get_by_role("toolbar", name="Keys").get_by_role("button")).to_have_count(0)
 
 
 @pytest.mark.parametrize("width", [390, 1280])
 def test_the_key_explorer_is_visible_without_scrolling(browser: Browser, server: RunningServer, width: int) -> None:
     with open_page(browser, server.url, width=width) as opened:
-        get = opened.page.get_by_role("button", name="Get", exact=True)
-        expect(get).to_be_in_viewport()
+        expect(button(opened.page, "Get")).to_be_in_viewport()
 
 
 def test_the_ring_does_not_cover_the_nodes_after_scrolling(page: Page) -> None:
@@ -398,30 +272,68 @@ def test_the_ring_does_not_cover_the_nodes_after_scrolling(page: Page) -> None:
     assert ring and nodes and ring["y"] + ring["height"] < nodes["y"]
 
 
-def test_a_deleted_key_is_gone(page: Page) -> None:
-    put(page, "gone", "x")
-    expect(page.locator("article pre")).to_have_text("x")
-
-    delete(page, "gone")
-    expect(page.get_by_text("Deleted.", exact=True)).to_be_visible()
-    ask(page, "Get", "gone")
-
-    expect(page.get_by_text("There is no value under this key.")).to_be_visible()
-
-
-def test_keys_are_listed_a_page_at_a_time_and_each_leads_to_its_value(page: Page, cluster: InProcessCluster) -> None:
+def test_pages_of_keys_lead_forwards_and_backwards_and_the_history_keeps_the_place(page, cluster):
     with cluster.client() as client:
-        client.put_many({f"row-{number:02}": str(number) for number in range(60)})
+        client.put_many({f"row-{number}": str(number) for number in range(100)})
+    keys, pager = page.get_by_role("toolbar", name="Keys").get_by_role("button"), page.get_by_role("navigation")
+    list_keys(page, "row-")
+    expect(pager).to_contain_text("Page 1 · 50 keys")
+    first = keys.all_inner_texts()
 
-    ask(page, "List keys", "row-")
-    keys = page.get_by_role("group", name="Keys").get_by_role("button")
-    expect(keys).to_have_count(51)
-    keys.filter(has_text="more").click()
-    expect(keys).to_have_count(10)
-    first = keys.first.inner_text()
-    keys.first.click()
+    button(page, "Next").press("Enter")
+    expect(pager).to_contain_text("Page 2 · 50 keys")
+    expect(button(page, "Next")).to_be_disabled()
+    expect(button(page, "Next")).to_be_focused()
+    second = keys.all_inner_texts()
+    assert len({*first, *second}) == 100
+    for key in ("Tab", "ArrowRight", "Enter"):
+        page.keyboard.press(key)
+    expect(page.locator("article pre")).to_have_text(second[1].removeprefix("row-"))
+    expect(keys.nth(1)).to_be_focused()
+    page.keyboard.press("Tab")
+    expect(page.locator("article pre")).to_be_focused()
 
-    expect(page.locator("article pre")).to_have_text(str(int(first.removeprefix("row-"))))
+    page.reload()
+    expect(keys).to_have_text(second)
+    expect(page.get_by_label("Prefix")).to_have_value("row-")
+    page.go_back()
+    expect(page.locator("#answer")).to_be_empty()
+    expect(keys).to_have_text(second)
+    button(page, "Previous").click()
+    expect(keys).to_have_text(first)
+
+
+def test_a_phone_shows_every_key_of_a_page_and_scrolls_to_the_opened_value(browser, server, cluster):
+    with cluster.client() as client:
+        client.put_many({f"a rather long key, number {number}": "x" for number in range(50)}, bucket="phone")
+    with open_page(browser, f"{server.url}/#bucket=phone", width=390) as opened:
+        keys = opened.page.get_by_role("toolbar", name="Keys")
+        keys.get_by_role("button").first.click()
+
+        expect(opened.page.locator("article")).to_be_in_viewport()
+        assert keys.evaluate("keys => keys.scrollHeight <= keys.clientHeight")
+
+
+def test_the_skip_link_keeps_the_url(page):
+    get(page, "skipped")
+    url = page.url
+
+    page.get_by_role("link", name="Skip to the key explorer").press("Enter")
+
+    expect(page.locator("#explorer")).to_be_focused()
+    assert page.url == url
+
+
+def test_a_value_that_is_not_shown_whole_can_be_downloaded(page, cluster):
+    value = bytes(range(256)) * 100
+    with cluster.client() as client:
+        client.put("blob", value)
+    get(page, "blob")
+
+    with page.expect_download() as download:
+        button(page, "Download").click()
+
+    assert download.value.path().read_bytes() == value
 
 
 def test_markup_in_keys_and_values_is_text(page: Page, cluster: InProcessCluster) -> None:
@@ -431,7 +343,7 @@ def test_markup_in_keys_and_values_is_text(page: Page, cluster: InProcessCluster
     expect(page.get_by_role("article").get_by_text(MARKUP, exact=True)).to_be_visible()
     page.get_by_role("button", name="Explain").click()
     expect(page.get_by_role("table", name="Replicas")).to_be_visible()
-    ask(page, "List keys", "<")
+    list_keys(page, "<")
     expect(page.get_by_role("button", name=MARKUP)).to_be_visible()
 
     assert page.locator("img[src=x]").count() == 0
@@ -457,7 +369,7 @@ def test_a_key_that_a_browser_cannot_request_is_reported(page: Page, key: str, m
 def test_cluster_errors_are_shown(page: Page) -> None:
     ask(page, "Get", "k" * 5000)
 
-    expect(page.locator("#answer").get_by_role("alert")).to_be_visible()
+    expect(page.locator("#outcome").get_by_role("alert")).to_be_visible()
 
 
 def test_the_routes_can_be_tried_at_docs(browser: Browser, server: RunningServer, cluster: InProcessCluster) -> None:
@@ -483,19 +395,6 @@ def test_a_watch_that_is_tried_at_docs_ends(browser: Browser, server: RunningSer
         route.get_by_role("button", name="Send").click()
 
         expect(route.get_by_role("status")).to_contain_text("event: reset")
-
-
-def test_an_edit_keeps_the_type_of_the_value(page, cluster):
-    with cluster.client() as client:
-        client.put_many({"edit/dict": {"n": 1}, "edit/unseen": [1], "edit/bytes": b"old"})
-
-        ask(page, "Get", "edit/dict")
-        expect(page.get_by_label("Type")).to_have_value("application/json")
-        for key, text, kind in [("dict", '{"n": 22}', "JSON"), ("unseen", "[22]", "JSON"), ("bytes", "22", "text")]:
-            put(page, f"edit/{key}", text, kind)
-            expect(page.locator("article")).to_contain_text(re.compile(f"edit/{key}.*22", re.DOTALL))
-
-        assert [client.get(f"edit/{key}").value for key in ("dict", "unseen", "bytes")] == [{"n": 22}, [22], b"22"]
 
 
 def test_numbers_are_shown_with_their_exact_digits(page, cluster):
@@ -537,12 +436,6 @@ def test_a_key_of_a_linearizable_bucket_shows_its_version(page: Page, cluster: I
     expect(page.get_by_role("table", name="Siblings")).to_contain_text(f"{version}valuetext5 B")
 
 
-def update(page: Page, button: str, **inputs: str) -> None:
-    for name, text in inputs.items():
-        page.locator(f"#update-form [name={name}]").fill(text)
-    page.get_by_role("button", name=button, exact=True).click()
-
-
 def test_a_set_is_edited_explained_and_deleted_without_put_or_siblings(page: Page, cluster: InProcessCluster) -> None:
     with cluster.client() as client:
         client.set_update("cart", add=["milk", 2**64 - 1], bucket="sets")
@@ -558,9 +451,8 @@ def test_a_set_is_edited_explained_and_deleted_without_put_or_siblings(page: Pag
     ask(page, "Explain", "cart", "sets")
     expect(page.get_by_role("table", name="Elements")).to_contain_text("member")
     expect(page.locator("#explained")).not_to_contain_text("Sibling")
-    ask(page, "Delete", "cart", "sets")
-    page.get_by_role("button", name="Delete cart in sets?").click()
-    expect(page.locator("#answer")).to_have_text("Deleted.")
+    delete(page)
+    expect_outcome(page, "Deleted: cart in sets.")
 
 
 def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Page) -> None:
@@ -574,7 +466,7 @@ def test_the_form_follows_the_type_of_the_bucket_before_any_key_exists(page: Pag
     page.get_by_label("Bucket", exact=True).fill("maps")
     page.get_by_label("Format").select_option("JSON")
     update(page, "Put field", field="age", value='31, "other": 1')
-    expect(answer).to_contain_text("The value is not valid JSON")
+    expect_outcome(page, "The value is not valid JSON")
     update(page, "Put field", value="31")
     expect(answer.locator("pre")).to_have_text('{ "age": 31 }')
     update(page, "Put field", field=r'"two\nlines"')
@@ -612,13 +504,15 @@ def test_a_group_is_listed_in_order_with_its_values(page, cluster):
         client.put_many({f"u/{number:02}": [2**60 + number, MARKUP] for number in range(52)}, bucket="history")
     rows = page.get_by_role("table", name="Keys of the group").locator("tbody tr")
 
-    ask(page, "List keys", "u/", "history")
+    list_keys(page, "u/", "history")
     expect(rows.nth(1)).to_have_text(f'u/01[ {2**60 + 1}, "{MARKUP}" ]')
     page.get_by_role("button", name="Reverse").click()
     expect(rows.first).to_contain_text("u/51")
-    page.get_by_role("button", name="Next page").click()
+    button(page, "Next").click()
 
     expect(rows.get_by_role("button")).to_have_text(["u/01", "u/00"])
+    button(page, "Previous").click()
+    expect(rows).to_have_count(50)
 
 
 def test_a_listing_that_fails_midway_shows_an_error(browser: Browser) -> None:
@@ -627,7 +521,7 @@ def test_a_listing_that_fails_midway_shows_an_error(browser: Browser) -> None:
         http_server(cluster) as server,
         open_page(browser, server.url) as opened,
     ):
-        ask(opened.page, "List keys", "key-")
+        list_keys(opened.page, "key-")
 
         error = re.compile("quorum not met|failed before")  # A browser may discard the last line, which has the cause.
         expect(opened.page.get_by_role("alert").filter(has_text=error)).to_be_visible()

@@ -74,6 +74,7 @@ def open_page(
     the HTTP password.
     """
     settings: dict[str, Any] = {"viewport": {"width": width, "height": height}, "color_scheme": scheme}
+    settings["ignore_https_errors"] = url.startswith("https:")  # The tests issue their own certificates.
     if token:
         settings["http_credentials"] = {"username": "anybody", "password": token}
     with browser.new_context(**settings) as context:

@@ -1,5 +1,6 @@
 """The single-key routes: bodies, contexts, siblings, conditions, quorums and invalid requests."""
 
+from datetime import UTC, datetime
 from email import message_from_bytes
 
 import pytest
@@ -352,3 +353,29 @@ def test_merged_siblings_of_python_clients_are_returned_as_data(http, cluster):
             client.put("packed", [member], bucket="sets", context=context)
 
     assert http.get("/v1/buckets/sets/keys/packed", accept="application/json").json == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("value", "loss"),
+    [
+        ({"z": 2**64 - 1, "1": [1.0, None, "NaN"], "o": {"base64": "/w=="}}, "none"),
+        ({b"plan": b"trial"}, "redis hash"),
+        ([b"job"], "redis list"),
+        ({"rows": [1, b"text"]}, "bytes"),
+        ([{"at": datetime(2027, 1, 1, tzinfo=UTC)}], "datetime"),
+        ([{1: "one"}], "key"),
+        ([float("inf")], "other"),
+    ],
+)
+def test_a_converted_value_and_its_siblings_name_what_json_loses(http, cluster, value, loss):
+    key = loss.replace(" ", "-")
+    path = f"/v1/buckets/default/keys/{key}"
+    with cluster.client() as client:
+        context = client.put(key, value)
+        assert http.get(path, Accept="application/json").headers["zdynamo-json-loss"] == loss
+        client.put(key, value, context=context)
+        client.put(key, "text", context=context)
+
+    siblings = http.get(path).json["siblings"]
+
+    assert {sibling.get("json_loss") for sibling in siblings} == {loss, None}

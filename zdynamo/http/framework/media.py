@@ -7,6 +7,8 @@ Python clients read it as bytes.
 
 import functools
 import re
+from contextlib import suppress
+from datetime import datetime
 from typing import Any
 
 import msgpack
@@ -22,6 +24,7 @@ from zdynamo.client.values import (
     check_nesting,
     decode_value,
     encode_value,
+    redis_type_of,
 )
 from zdynamo.errors import Malformed
 from zdynamo.http.framework.documents import (
@@ -125,6 +128,31 @@ def json_of(sibling: SiblingValue, *, exact: bool = False) -> Any:
         return json_value(exact_members(data) if exact else data)
     except RecursionError:
         raise Malformed("the stored value is nested too deeply to be shown as JSON") from None
+
+
+def json_loss(sibling: SiblingValue, shown: Any) -> str:
+    """Name what a MessagePack value would lose if `shown`, its result of `json_of`, were stored with `stored_json`.
+
+    Return "none" if the same content type and bytes would be stored. Otherwise, return the value's Redis type, or
+    "bytes", "datetime", "key" for a dict key that is not text, or "other".
+    """
+    with suppress(Problem):
+        if stored_json(shown) == (sibling.content_type, sibling.value):
+            return "none"
+    parts = [_decode(sibling.content_type, sibling.value)]
+    if redis_type := redis_type_of(sibling.content_type, parts[0]):
+        return f"redis {redis_type}"
+    while parts:
+        part = parts.pop()
+        if isinstance(part, bytes | datetime):
+            return type(part).__name__
+        if isinstance(part, dict):
+            if not all(isinstance(key, str) for key in part):
+                return "key"
+            parts += part.values()
+        elif isinstance(part, list):
+            parts += part
+    return "other"
 
 
 def warning_for(value: Any) -> str | UnsetType:

@@ -1,16 +1,27 @@
-// Keeps the explorer's key in the URL. It is in the fragment, which browsers send neither to servers nor as a referrer.
+// Keeps the explorer's place in the URL and the browser's history. It is in the fragment, which browsers do not send to servers.
+//
+// A place is {bucket, key, list}. `key` is empty if no key is open. `list` is null, or {prefix, reverse, after, earlier}:
+// `after` is the cursor of the page, and `earlier` has those of the preceding pages, which only the history stores.
 
-/** Put a bucket, and a key if there is one, in the URL without adding to the browser's history. */
-export function saveTarget({ bucket, key }) {
-  history.replaceState(null, "", `#${new URLSearchParams(key ? { bucket, key } : { bucket })}`);
+/** Add a place to the history, unless it is the current one. */
+export function savePlace({ bucket, key, list }) {
+  const fields = new URLSearchParams({ bucket });
+  if (list) fields.set("prefix", list.prefix);
+  if (list?.reverse) fields.set("reverse", 1);
+  if (list?.after) fields.set("after", list.after);
+  if (key) fields.set("key", key);
+  const hash = `#${fields}`;
+  history[hash === location.hash ? "replaceState" : "pushState"](list?.earlier ?? null, "", hash);
 }
 
-/** Call `open(bucket, key)` if the URL names a bucket or key, now and whenever the user changes it. */
-export function followTarget(open) {
+/** Call `show` with the URL's place, now and whenever the user changes it, for example with Back. */
+export function followPlace(show) {
   const follow = () => {
-    const fields = new URLSearchParams(location.hash.slice(1));
-    if (fields.has("bucket") || fields.has("key")) open(fields.get("bucket") || "default", fields.get("key") || "");
+    const fields = new URLSearchParams(location.hash.slice(1)), text = name => fields.get(name) ?? "";
+    const isListed = fields.has("prefix") || fields.has("bucket") && !text("key");
+    const list = { prefix: text("prefix"), reverse: fields.has("reverse"), after: text("after"), earlier: history.state ?? [] };
+    show({ bucket: text("bucket") || "default", key: text("key"), list: isListed ? list : null });
   };
-  addEventListener("hashchange", follow);
-  follow();
+  addEventListener("popstate", follow);
+  if (location.hash) follow();
 }

@@ -1,11 +1,12 @@
 // HTTP requests and response decoding. Bodies are read as bytes, because values may be binary.
 
-const utf8 = new TextDecoder("utf-8", { fatal: true });
+const RESPONSE_MS = 120_000;  // A request fails after this time, so that a silent connection cannot block further writes.
+const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });  // A byte order mark is part of a value.
 
 /** A request is invalid or could not be completed. The message is shown to the user. */
 export class RequestError extends Error {}
 
-/** Return a key's path. `resource` is "keys" or "explain". Throws RequestError. */
+/** Return a key's path. `resource` is "keys", "explain", "expire" or "touch". Throws RequestError. */
 export const pathOf = (resource, bucket, key) => `v1/buckets/${encodeSegment("bucket", bucket)}/${resource}/${encodeSegment("key", key)}`;
 
 /** Return the path that lists a bucket's keys. `resource` is "keys" or "range". Throws RequestError. */
@@ -23,16 +24,16 @@ function encodeSegment(name, part) {
 
 /** Send a request and return `{line, status, ok, headers, bytes}`. `line` summarizes the request and its outcome. */
 export async function request(method, path, headers = {}, body = undefined) {
-  const startedAt = performance.now();
+  const startedAt = performance.now(), signal = AbortSignal.timeout(RESPONSE_MS);
   let response;
   try {
-    response = await fetch(path, { method, headers, body, cache: "no-store" });
+    response = await fetch(path, { method, headers, body, signal, cache: "no-store" });
   } catch {
-    throw new RequestError(`${method} /${path} received no response: the connection was lost.`);
+    throw new RequestError(signal.aborted ? "No response arrived in time." : "No response arrived: the connection was lost.");
   }
   const { bytes, isComplete } = await readBody(response);
   if (!isComplete && !endsWithError(bytes)) {
-    throw new RequestError(`${method} /${path} failed before its response was complete: try again.`);
+    throw new RequestError("The request failed before its response was complete.");
   }
   const elapsedMs = Math.max(1, Math.round(performance.now() - startedAt));
   const { status, ok, headers: responseHeaders } = response;
@@ -68,6 +69,15 @@ export function textOf(bytes) {
 }
 
 export const jsonOf = response => JSON.parse(textOf(response.bytes));
+
+/** Return the server's Unix time in milliseconds, rounded down to a second. The browser's clock may be wrong. */
+export const timeOf = response => Date.parse(response.headers.get("date"));
+
+/** Return the message to show for an exception, and log the exception if it is a bug. */
+export function messageOf(error) {
+  if (!(error instanceof RequestError)) console.error(error);
+  return error.message;
+}
 
 export function errorOf(response) {
   try {

@@ -1,6 +1,5 @@
 // The dashboard's entry point. Passes events from the stream to the components.
 
-import { followTarget } from "./address.js";
 import { Buckets } from "./buckets.js";
 import { Charts } from "./charts.js";
 import { coloursOf } from "./colours.js";
@@ -20,7 +19,6 @@ const activity = new Activity(byId("activity"), byId("notices"));
 const charts = new Charts(byId("charts"), byId("charts-of"), history);
 const explorer = new Explorer(byId("explorer"), partition => ring.choose(partition));
 new Buckets(name => explorer.open(name));
-followTarget((bucket, key) => key ? explorer.openKey(bucket, key) : explorer.open(bucket));
 
 listen({
   layout: layout => ring.setLayout(layout),

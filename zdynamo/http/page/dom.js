@@ -30,6 +30,15 @@ export function setText(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
+/** Replace an element's children. If one had the focus, pass it to the button with the same text, or else to the element. */
+export function replaceKeepingFocus(element, ...children) {
+  const focused = element.contains(document.activeElement) ? document.activeElement : null;
+  element.replaceChildren(...children);
+  if (!focused) return;
+  const twins = [...element.querySelectorAll("button")].filter(button => button.textContent === focused.textContent);
+  (twins.length === 1 ? twins[0] : element).focus({ preventScroll: true });
+}
+
 /** Create a table of strings or elements. Narrow screens hide `minor` columns, and phones show rows as cards. */
 export function table(label, columns, rows) {
   const kind = ({ number, minor }) => `${number ? ".number" : ""}${minor ? ".minor" : ""}`;

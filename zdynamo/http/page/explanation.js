@@ -11,7 +11,8 @@ const siblingColumns = (part, identity) => [
   { title: "Size", number: true }, { title: "Written" }, { title: "Expires" },
 ];
 
-export function renderExplanation(explanation) {
+/** `now` is the server's time. */
+export function renderExplanation(explanation, now) {
   const { rules, siblings } = explanation, numbers = new Map(siblings.map(({ dot }, index) => [dot, index + 1]));
   const primaries = ["pr", "pw"].filter(name => rules[name]).map(name => ` ${name}=${rules[name]}`).join("");
   const expiry = rules.expiry_ms ? `values expire after ${duration(rules.expiry_ms)}` : "values do not expire";
@@ -37,7 +38,7 @@ export function renderExplanation(explanation) {
     html("dl", {}, ...facts.flatMap(([name, fact]) => [html("dt", {}, name), html("dd", {}, fact)])),
     explanation.replicas.length ? table("Replicas", replicaColumns(part),
       explanation.replicas.map(replica => replicaRow(replica, numbers))) : null,
-    siblings.length ? table(`${part}s`, columns, siblings.map(siblingRow))
+    siblings.length ? table(`${part}s`, columns, siblings.map((sibling, index) => siblingRow(sibling, index, now)))
       : html("p.empty", {}, "No replica stores a value or tombstone for this key."),
     waiting.length ? html("p.note", {}, `Tombstones or expired values are waiting to be removed: ${waiting.join("; ")}`) : null);
 }
@@ -56,12 +57,12 @@ function replicaRow(replica, numbers) {
   ];
 }
 
-function siblingRow(sibling, index) {
+function siblingRow(sibling, index, now) {
   const expires = sibling.expires_ms ? timestamp(sibling.expires_ms) : "–";
   const written = sibling.written_ms ? timestamp(sibling.written_ms) : "–";
   const number = String(index + 1), dot = html("code", { title: sibling.dot }, String(sibling.version ?? shortDot(sibling.dot)));
   if (sibling.tombstone) return [number, dot, "tombstone", sibling.element ?? "–", "–", written, expires];
-  const kind = sibling.expires_ms && sibling.expires_ms <= Date.now() ? "expired" : "value";
+  const kind = sibling.expires_ms && sibling.expires_ms <= now ? "expired" : "value";
   const type = sibling.element ?? TYPES[sibling.content_type] ?? sibling.content_type;
   return [number, dot, kind, type, bytes(sibling.size), written, expires];
 }

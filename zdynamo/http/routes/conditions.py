@@ -15,7 +15,15 @@ from zdynamo.client.api.validation import make_get, make_put
 from zdynamo.client.engine.outcomes import answer_of, context_of
 from zdynamo.http.framework.operation import CONTEXT_HEADER, Answer, Header
 from zdynamo.http.framework.parameters import Query
-from zdynamo.http.framework.problems import DATA_TYPE, EXPIRES, STORED_TYPE, condition_failed, malformed, retry_later
+from zdynamo.http.framework.problems import (
+    DATA_TYPE,
+    EXPIRES,
+    JSON_LOSS,
+    STORED_TYPE,
+    condition_failed,
+    malformed,
+    retry_later,
+)
 from zdynamo.http.framework.request import Request, parse_context
 from zdynamo.protocol.client import Absent, ConditionFailed, Delete, Done, Found, Touch
 from zdynamo.protocol.linearizable import INTEGER_MAX, version_in
@@ -28,7 +36,7 @@ READ_HEADERS = (IF_MATCH, Header("If-None-Match", "Respond with 304 if the value
 WRITE_HEADERS = (CONTEXT_HEADER, IF_ABSENT, IF_MATCH)
 CONTEXT_HEADERS = (CONTEXT_HEADER.name, "Zdynamo-Version")  # Response headers.
 TAGGED_HEADERS = (*CONTEXT_HEADERS, "ETag")
-VALUE_HEADERS = (*TAGGED_HEADERS, EXPIRES, DATA_TYPE, STORED_TYPE)
+VALUE_HEADERS = (*TAGGED_HEADERS, EXPIRES, DATA_TYPE, STORED_TYPE, JSON_LOSS)
 WRITE_ANSWERS = {412: Answer("The condition is false.", {}, CONTEXT_HEADERS)}
 READ_ANSWERS = {304: Answer("The value still has this ETag.", {}, VALUE_HEADERS), **WRITE_ANSWERS}
 IF_VERSION = Query(

@@ -10,11 +10,19 @@ from starlette.responses import Response
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.client.values import MSGPACK, encode_value, ends_ms
 from zdynamo.errors import Malformed, MergeFunctionError
-from zdynamo.http.framework.media import data_of, json_of, needs_json, parse_accept, response_type
-from zdynamo.http.framework.problems import CONTEXT, DATA_TYPE, EXPIRES, STORED_TYPE, Problem, context_headers
+from zdynamo.http.framework.media import data_of, json_loss, json_of, needs_json, parse_accept, response_type
+from zdynamo.http.framework.problems import (
+    CONTEXT,
+    DATA_TYPE,
+    EXPIRES,
+    JSON_LOSS,
+    STORED_TYPE,
+    Problem,
+    context_headers,
+)
 from zdynamo.http.framework.responses import JSON, BareResponse, JsonResponse
 from zdynamo.http.routes.conditions import entity_tag
-from zdynamo.protocol.client import Found, SiblingValue
+from zdynamo.protocol.client import PACKED_TYPES, Found, SiblingValue
 
 MULTIPART = "multipart/mixed"
 SANDBOX_HEADERS = {  # Prevents stored HTML from running with this server's origin.
@@ -60,7 +68,10 @@ def value_response(value: SiblingValue, found: Found, accept: str, *, exact: boo
     if value.expires_ms:
         headers[EXPIRES] = str(value.expires_ms)
     if is_converted:
-        return JsonResponse(json_of(value, exact=exact), 200, {**headers, STORED_TYPE: value.content_type})
+        shown = json_of(value, exact=exact)
+        if not found.kind:
+            headers[JSON_LOSS] = json_loss(value, shown)
+        return JsonResponse(shown, 200, {**headers, STORED_TYPE: value.content_type})
     headers["content-type"], headers["content-length"] = response_type(value.content_type), str(len(value.value))
     return BareResponse(value.value, 200, headers)
 
@@ -86,7 +97,9 @@ def sibling_document(sibling: SiblingValue) -> dict[str, Any]:
     """Return a sibling and its metadata as JSON-compatible data."""
     about = {"content_type": response_type(sibling.content_type), "written_ms": sibling.written_ms}
     about |= {"expires_ms": sibling.expires_ms} if sibling.expires_ms else {}
-    return {"value": json_of(sibling), **about}
+    shown = json_of(sibling)
+    about |= {"json_loss": json_loss(sibling, shown)} if sibling.content_type in PACKED_TYPES else {}
+    return {"value": shown, **about}
 
 
 def prefers_multipart(accept: str) -> bool:
