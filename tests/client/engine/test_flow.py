@@ -86,7 +86,7 @@ def test_writes_that_follow_progress_have_few_large_values_in_flight():
     puts = [cluster.put(key=key, value=bytes(2**20), follows_progress=True) for _ in range(40)]
     cluster.run(900)
 
-    assert 0 < sum(put.attempts > 0 for put in puts) <= LONG_QUEUE_BYTES_MAX // 2**20
+    assert 0 < sum(put.sent > 0 for put in puts) <= LONG_QUEUE_BYTES_MAX // 2**20
 
 
 def test_batches_that_follow_progress_take_turns():

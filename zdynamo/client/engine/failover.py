@@ -79,7 +79,7 @@ class Failover:
     def first_check_at_ms(self, call: Call[Any], link: Link, now_ms: int) -> int:
         """Return the earliest time at which a call that is sent to `link` now may need a decision."""
         wait_ms = call.timeout_ms
-        if call.policy.is_comparable and not call.is_hedged:
+        if call.policy.is_comparable and not (call.attempts and call.is_hedged):  # Saves new calls a function call.
             request_type = type(call.request)
             fastest_ms = self._health.fastest_ms.get(request_type, link.presumed_ms)
             peak_ms = link.peaks_ms.get(request_type, fastest_ms)
@@ -186,7 +186,8 @@ class Failover:
         if other is None:
             for link in responsive[:MISSED_QUORUM_NODES_MAX]:
                 self._health.ping(link, now_ms)
-            waited_ms = now_ms - call.failed_at_ms
+            assert call.last_failed is not None
+            waited_ms = now_ms - call.last_failed.ended_at_ms
             awaits_members = self._routes.topology is None and not call.fails_fast(now_ms)
             is_pending = awaits_members or any(_is_pending(link, now_ms) for link in untried)
             return recheck_at_ms(waited_ms, now_ms) if is_pending and waited_ms < PENDING_MS else None

@@ -45,14 +45,15 @@ class OwnersFirst:
         The owners have half of the time that remained at the first missed quorum, or a quarter if all are silent.
         Each has the call's timeout.
         """
-        waited_ms = now_ms - call.first_missed_at_ms
+        first_missed_at_ms = min(attempt.ended_at_ms for attempt in call.owner_misses)
+        waited_ms = now_ms - first_missed_at_ms
         all_owners = self._routes.owners(call.request)
-        available_ms = call.due_ms - call.first_missed_at_ms
+        available_ms = call.due_ms - first_missed_at_ms
         if waited_ms >= available_ms // 2 or not self.applies_to(call, all_owners, now_ms):
             return None
         ranked = self._routes.ranked(all_owners, call.policy.first_node, call.tried)
         owners = [link for link in ranked if link in all_owners and _may_complete(link, call, now_ms)]
-        if (self._routes.topology and not owners) or len(call.missed_at) >= MISSED_QUORUM_NODES_MAX:
+        if (self._routes.topology and not owners) or len(call.owner_misses) >= MISSED_QUORUM_NODES_MAX:
             return None
         # An attempt that is lost would make the outcome unknown, so a quiet owner must first respond to a probe.
         quiet = [link for link in owners if link.is_unresponsive or link.received_at_ms < call.started_at_ms]
@@ -71,13 +72,12 @@ class OwnersFirst:
         call.tried = [link for link in call.tried if call.id in link.outstanding]
         call.owners_only_at = call.tried
         ranked = self._routes.ranked(self._routes.owners(call.request), call.policy.first_node, call.tried)
-        best = next((link for link in ranked if link.up and link in call.missed_at), None)
+        best = next((link for link in ranked if link.up and call.has_missed_at(link)), None)
         call.owners_only = False
-        call.missed_at = ()
         call.stalled_at = ()
         return best
 
 
 def _may_complete(owner: Link, call: Call[Any], now_ms: int) -> bool:
     is_overdue = now_ms - owner.outstanding.get(call.id, now_ms) >= call.timeout_ms
-    return not (is_overdue or owner in call.missed_at or owner.is_lost(now_ms))
+    return not (is_overdue or call.has_missed_at(owner) or owner.is_lost(now_ms))
