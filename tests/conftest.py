@@ -145,6 +145,12 @@ def client_errors(recorded_client_errors: ClientErrors) -> Iterator[ClientErrors
 
 
 @pytest.fixture(autouse=True)
+def no_call_log() -> None:
+    """Keep slow calls out of the logs that tests compare, because a busy machine can delay any call."""
+    logging.getLogger("zdynamo.calls").disabled = True
+
+
+@pytest.fixture(autouse=True)
 def no_thread_is_left() -> Iterator[None]:
     before = set(threading.enumerate())
 

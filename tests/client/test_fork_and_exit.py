@@ -4,6 +4,7 @@ import subprocess
 import sys
 
 import pytest
+from support.deadlines import without_slow_calls
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo.protocol.client import Get, Mutate, Mutated
@@ -17,7 +18,9 @@ def cluster():
 def run_python(program, *arguments):
     threads_and_fork = "ignore:This process:DeprecationWarning"  # from Python 3.12 on
     command = [sys.executable, "-W", "error", "-W", threads_and_fork, "-c", program, *arguments]
-    return subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
+    result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30)
+    result.stderr = without_slow_calls(result.stderr)
+    return result
 
 
 FORK = """

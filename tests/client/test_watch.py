@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 import pytest
+from support.deadlines import without_slow_calls
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo.testkit.cluster import InProcessCluster
@@ -111,4 +112,4 @@ def test_a_forked_child_continues_a_watch_with_its_own_connections():
 
         result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=60)
 
-    assert (result.returncode, result.stderr) == (0, "")
+    assert (result.returncode, without_slow_calls(result.stderr)) == (0, "")

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.cli import ENVIRONMENT, zdynamo
+from support.deadlines import without_slow_calls
 from support.local import local
 from support.processes import Trio
 
@@ -29,7 +30,7 @@ def ran(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 def run(program: str, *arguments: str) -> str:
     done = ran(program, *arguments)
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_slow_calls(done.stderr)) == (0, "")
     return done.stdout
 
 

@@ -2,6 +2,7 @@
 
 import functools
 import inspect
+import re
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -43,3 +44,8 @@ def growing_deadline(test):
         return test(**fixtures, deadline_ms=27 * shortest_ms)
 
     return run
+
+
+def without_slow_calls(stderr: str) -> str:
+    """Remove the client's warnings about slow calls, which a busy machine can cause in any program."""
+    return re.sub(r"(?m)^slow \w+ in bucket .*\n", "", stderr)

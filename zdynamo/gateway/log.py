@@ -27,6 +27,10 @@ class ProcessLog:
         trace = "".join(traceback.format_tb(error.__traceback__))
         self.note("error", "gateway.io_failed", {"error": type(error).__name__, "traceback": trace})
 
+    def note_call(self, fields: dict[str, object]) -> None:
+        """Log a slow or failed call of the gateway's client."""
+        self.note("warning", "gateway.slow_or_failed_call", fields)
+
     @cached_property
     def _log(self) -> "Log":
         from zdynamo.server.log import Log, configure

@@ -98,6 +98,7 @@ async def serve(settings: GatewaySettings) -> None:
         spans = RequestSpans(export.provider, sample_ratio=settings.tracing.sample_ratio, chance=random.random)
     client = LoopClient(*settings.members, tracing=export.provider if export else False)
     client.report_io_error = log.note_io_error
+    client.report_call = log.note_call
     listening = socket.socket(fileno=settings.listen)
     state = AppState(client, settings.served_by, settings.node, spans, allowed_host_names(settings, listening), log)
     state.redis_metrics = [Metrics(file) for file in settings.redis_metrics]

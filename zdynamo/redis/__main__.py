@@ -20,6 +20,7 @@ async def serve(settings: GatewaySettings) -> None:
     metrics = Metrics(*settings.redis_metrics)
     client = LoopClient(*settings.members)
     client.report_io_error = log.note_io_error
+    client.report_call = log.note_call
     server = create_server(client, settings.redis, metrics, log)
     await serve_until_stopped(server, socket.socket(fileno=settings.listen), settings.certificate, log)
 

@@ -8,7 +8,7 @@ from threading import Event
 
 import pytest
 from support.clusters import WITHIN_S
-from support.deadlines import SETUP_MS
+from support.deadlines import SETUP_MS, without_slow_calls
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import Client
@@ -111,7 +111,7 @@ def test_all_callbacks_of_completed_calls_finish(node, ending):
     process = subprocess.run(command, capture_output=True, text=True, check=False)
 
     assert process.returncode == 0, process.stderr
-    assert (process.stdout, process.stderr) == ("." * 110, "")
+    assert (process.stdout, without_slow_calls(process.stderr)) == ("." * 110, "")
 
 
 NEVER_ENDS = """

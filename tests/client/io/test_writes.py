@@ -10,6 +10,7 @@ from textwrap import dedent
 import pytest
 from harness.cluster import wait_until
 from support.clusters import WITHIN_S
+from support.deadlines import without_slow_calls
 from support.scripted_node import ScriptedCluster, ScriptedNode
 
 from zdynamo import AsyncClient, Client, errors
@@ -177,7 +178,7 @@ def finish(process):
     """Return the exit code and the lines of standard error."""
     with process:
         try:
-            lines = process.communicate(timeout=WITHIN_S)[1].splitlines()
+            lines = without_slow_calls(process.communicate(timeout=WITHIN_S)[1]).splitlines()
         finally:
             process.kill()
     return process.returncode, lines

@@ -18,7 +18,7 @@ import psutil
 import pytest
 from harness.cluster import wait_until
 from support.cli import ENVIRONMENT
-from support.deadlines import SETUP_MS
+from support.deadlines import SETUP_MS, without_slow_calls
 from support.debugger import debugging
 from support.local import local
 
@@ -227,4 +227,4 @@ def test_calls_locks_watches_and_lookups_yield_to_other_greenlets(cluster, envir
 
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, without_slow_calls(done.stderr)) == (0, "")

@@ -4,7 +4,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from zdynamo.client.engine.calls import Submission
+from zdynamo.client.engine.calls import Call, Submission, Timed
 from zdynamo.protocol.client import ClientAnswer, ClientRequest
 
 
@@ -79,4 +79,13 @@ class Complete(Struct, frozen=True):
     outcome: Any  # For a batch, a list with one outcome per request.
 
 
-Effect = Connect | Disconnect | Send | Complete
+class Report(Timed, eq=False):
+    """Log a call that has failed, was slow, or has left an attempt unanswered at a slow node."""
+
+    call: Call[Any]
+    outcome: str
+    duration_ms: int
+    has_failed: bool
+
+
+Effect = Connect | Disconnect | Send | Complete | Report

@@ -21,9 +21,10 @@ from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Cancelled
 from zdynamo.client.engine.outcomes import CLOSED, DriverEnded, Outcome, raw_outcome
+from zdynamo.client.io.call_log import CallLogger, log_call
 from zdynamo.client.io.connection import ANONYMOUS
 from zdynamo.client.io.loop_delivery import LoopDelivery
-from zdynamo.client.io.recovery import RESTART_S, RecoveringDriver, Report, log_io_error
+from zdynamo.client.io.recovery import RESTART_S, ErrorLogger, RecoveringDriver, log_io_error
 from zdynamo.client.io.sockets import Sockets, earliest
 from zdynamo.client.values import Resolver
 from zdynamo.errors import RequestError
@@ -46,9 +47,10 @@ class IoLoop(RecoveringDriver):
         *,
         context: "zmq.Context[Any] | None",
         credentials: tuple[Credential, ...] = (OPEN,),
-        report: Report = log_io_error,
+        report: ErrorLogger = log_io_error,
+        log_call: CallLogger = log_call,
     ) -> None:
-        super().__init__(new_core, report)
+        super().__init__(new_core, report, log_call)
         self._loop = asyncio.get_running_loop()
         self._own_context = context is None
         self._context: zmq.Context[Any] = context or new_context()
@@ -156,7 +158,8 @@ class LoopClient(AsyncClient):
     _io: Driver | None = None
     # Returns the token for the current call, or None to use the client's token.
     token_shown: Callable[[], bytes | None] | None = None
-    report_io_error: Report = staticmethod(log_io_error)  # Replace it before the first call.
+    report_io_error: ErrorLogger = staticmethod(log_io_error)  # Replace it before the first call.
+    report_call: CallLogger = staticmethod(log_call)  # Likewise.
     _direct_delivery: DirectDelivery | None = None
 
     def _driver(self) -> Driver:
@@ -166,7 +169,13 @@ class LoopClient(AsyncClient):
         return self._io
 
     def _new_driver(self, context: "zmq.Context[Any] | None") -> Driver:
-        return IoLoop(self._core_factory(), context=context, credentials=self._credentials, report=self.report_io_error)
+        return IoLoop(
+            self._core_factory(),
+            context=context,
+            credentials=self._credentials,
+            report=self.report_io_error,
+            log_call=self.report_call,
+        )
 
     def _delivery(self) -> LoopDelivery:
         if self._direct_delivery is None:

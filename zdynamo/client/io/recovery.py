@@ -12,14 +12,15 @@ from contextlib import suppress
 from zdynamo.client.engine.calls import Submission
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.driver import Driver
-from zdynamo.client.engine.events import Complete
+from zdynamo.client.engine.events import Complete, Report
+from zdynamo.client.io.call_log import PROCESS_LOG, CallLogger, log_call
 from zdynamo.system import monotonic
 
 RESTART_S = 0.1  # The pause after an error, whose cause may last. New calls wait for its end.
 REPORT_EVERY_S = 10.0  # For each class of error. Those in between are only raised to the callers.
 IO_FAILED = "the client's I/O failed unexpectedly: its pending calls fail, and it reconnects"
 
-Report = Callable[[BaseException], None]
+ErrorLogger = Callable[[BaseException], None]
 
 
 def log_io_error(error: BaseException) -> None:
@@ -29,12 +30,19 @@ def log_io_error(error: BaseException) -> None:
 class RecoveringDriver(Driver):
     """A driver that can replace its core. After `_fail_calls`, it must call `_replace_core` before its next turn."""
 
-    def __init__(self, new_core: Callable[[], ClientCore], report: Report) -> None:
+    def __init__(
+        self, new_core: Callable[[], ClientCore], report: ErrorLogger, log_call: CallLogger = log_call
+    ) -> None:
         super().__init__(new_core())
         self._new_core = new_core
         self._report = report
+        self._call_logger = log_call
         self._reported_at_s: dict[type, float] = {}
         self._needs_new_core = False
+
+    def _log_call(self, report: Report, now_ms: int) -> None:
+        if fields := PROCESS_LOG.fields_of(report, self.topology, now_ms):
+            self.run_user_code(self._call_logger, fields)
 
     def _fail_calls(self, error: BaseException) -> None:
         """Report an error, and fail the calls submitted so far. Calls that their callers make in response are kept."""
