@@ -35,6 +35,26 @@ class RefusalCause(Enum):
         return re.match(self._pattern, reason)
 
 
+# The beginnings of the reasons that blame an argument of the request, and not the state of the cluster or the key.
+INVALID_ARGUMENTS = (
+    r"(\w+|the deadline) is -?\d+( ms)?: use ",
+    r"(the bucket's name|[a-z ]+) has \d+ (bytes|characters): ",
+    r"the (context|condition|operation \w+ accepts|prefix names no group|value is not|duration of a traffic sample)\b",
+    r"the bucket (has no expiry|default cannot be)",
+    r"a (linearizable bucket (always )?uses|counter accepts only|member has the type)",
+    r"an update must write",
+    r"both ttl_ms and expires_ms",
+    r"start, end, reverse and with_values",
+    r"conflict is ",
+    r"merge:\S+ is not a built-in function",
+)
+
+
+def is_invalid_argument(reason: str) -> bool:
+    """Return True if a permanent refusal blames an argument of the request."""
+    return any(re.match(beginning, reason) for beginning in INVALID_ARGUMENTS)
+
+
 def cause_of(reason: str) -> RefusalCause | None:
     """Return the cause of a refusal, or None if no program acts on it."""
     return next((cause for cause in RefusalCause if cause.match(reason)), None)

@@ -23,7 +23,7 @@ from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import N, V, encode_value
-from zdynamo.errors import ConditionFailed, Refused
+from zdynamo.errors import ConditionFailed, InvalidArgument
 from zdynamo.protocol.client import Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
@@ -258,7 +258,7 @@ def make_increment(
     if maximum is not None:
         maximum = check_range("maximum", maximum, lowest, INTEGER_MAX)
     if minimum is not None and maximum is not None and minimum > maximum:
-        raise Refused(f"the minimum of {minimum} is above the maximum of {maximum}: swap them, or omit one")
+        raise InvalidArgument(f"the minimum of {minimum} is above the maximum of {maximum}: swap them, or omit one")
     return replace(request, operation="bounded_increment", minimum=minimum, maximum=maximum)
 
 
@@ -286,7 +286,7 @@ def mutated_by(request: Mutate, outcome: Outcome) -> Mutated:
 def check_range(name: str, number: int, lowest: int, highest: int) -> int:
     number = check_int(name, number)
     if not lowest <= number <= highest:
-        raise Refused(f"{name} is {number}: use {lowest} to {highest}")
+        raise InvalidArgument(f"{name} is {number}: use {lowest} to {highest}")
     return number
 
 

@@ -14,7 +14,7 @@ from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import answer_of
 from zdynamo.client.values import N, Resolver, V, Value, value_of_key
-from zdynamo.errors import Malformed, MalformedRange, Refused
+from zdynamo.errors import InvalidArgument, Malformed, MalformedRange
 from zdynamo.keyspace import GROUP_END, group_of
 from zdynamo.protocol.client import GROUP, NO_GROUP, Found, KeysListed, ListKeys
 
@@ -87,7 +87,8 @@ def range(
         A `Range`. It has fewer than `limit` keys only at the end, or if its values exceed 16 MiB.
 
     Raises:
-        Refused: The bucket is not grouped, the prefix has no slash, or a bound is outside the group.
+        InvalidArgument: The prefix has no slash, or a bound is outside the group.
+        Refused: The bucket is not grouped.
         RequestError: A request failed. `Client` lists the subclasses.
         MalformedRange: A stored value cannot be decoded, or does not fit the handle's type. The message names its key,
             and `.page` has the other keys and the cursor.
@@ -124,15 +125,15 @@ def make_range(
     reverse: bool = False,
     r: int | None = None,
 ) -> ListKeys:
-    """Return the request for the first page of a range. Raises: TypeError, Refused."""
+    """Return the request for the first page of a range. Raises: TypeError, InvalidArgument."""
     prefix = check_key(prefix, name="prefix", bytes_min=0)
     if GROUP_END not in prefix:
-        raise Refused(NO_GROUP)
+        raise InvalidArgument(NO_GROUP)
     limit = check_range("limit", limit, lowest=1, highest=PAGE_KEYS)
     start = _check_bound("start", start, prefix)
     end = _check_bound("end", end, prefix)
     if end and start > end:
-        raise Refused("start is greater than end: swap them, because start is the lower bound even in reverse")
+        raise InvalidArgument("start is greater than end: swap them, because start is the lower bound even in reverse")
     after = _check_bound("after", after, prefix)
     copies = copies_or_default("r", r)
     listing = ListKeys(UNSENT, "", 0, check_bucket(bucket), GROUP, prefix, after, limit, copies)
@@ -169,5 +170,5 @@ def _check_bound(name: str, bound: str | bytes | None, prefix: bytes) -> bytes:
     key = check_key(bound, name=name, bytes_min=0)
     if not key.startswith(group_of(prefix)):
         group = group_of(prefix).decode(errors="backslashreplace")
-        raise Refused(f"{name} is outside the group: pass a whole key that starts with {group!r}")
+        raise InvalidArgument(f"{name} is outside the group: pass a whole key that starts with {group!r}")
     return key

@@ -1,7 +1,7 @@
 """Validation of user arguments and construction of requests.
 
-The functions raise TypeError for a wrong type, and `Refused` for a value that the cluster would reject. Key and value
-size limits depend on the cluster, so `engine.flow.limits` checks them.
+The functions raise TypeError for a wrong type, and `InvalidArgument` for a value that the cluster would reject.
+Key and value size limits depend on the cluster, so `engine.flow.limits` checks them.
 
 Each check returns a value of exactly the built-in type, which the caller must use. A subclass could not be encoded, and
 its methods would run on the I/O thread.
@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from typing import Any, Literal
 
-from zdynamo.errors import Refused
+from zdynamo.errors import InvalidArgument
 from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.client import CONTEXT_BYTES_MAX, KEEP_TTL, TTL_MS_MAX, Delete, Explain, Get, Put, Touch
 
@@ -105,18 +105,18 @@ def _condition(
 
 
 def check_key(key: str | bytes, *, name: str = "key", bytes_min: int = 1) -> bytes:
-    """Validate a key or prefix and return it as bytes. Raises: TypeError, Refused."""
+    """Validate a key or prefix and return it as bytes. Raises: TypeError, InvalidArgument."""
     if isinstance(key, str):
         try:
             key = key.encode()
         except UnicodeEncodeError:
-            raise Refused(f"the {name} cannot be encoded as UTF-8: it has lone surrogates") from None
+            raise InvalidArgument(f"the {name} cannot be encoded as UTF-8: it has lone surrogates") from None
     if type(key) is not bytes:
         if not isinstance(key, bytes):
             raise TypeError(f"the {name} must be str or bytes, not {type(key).__name__}")
         key = bytes.__bytes__(key)
     if len(key) < bytes_min:
-        raise Refused(f"the {name} has {len(key)} bytes: use {bytes_min} or more")
+        raise InvalidArgument(f"the {name} has {len(key)} bytes: use {bytes_min} or more")
     return key
 
 
@@ -124,7 +124,7 @@ def check_field(name: str, field: str | bytes, *, bytes_min: int = 1) -> bytes:
     """Validate a field whose size `engine.flow.limits` does not check, and return it as bytes."""
     encoded = check_key(field, name=name, bytes_min=bytes_min)
     if len(encoded) > FIELD_BYTES_MAX:
-        raise Refused(f"the {name} has {len(encoded)} bytes: use a much shorter one")
+        raise InvalidArgument(f"the {name} has {len(encoded)} bytes: use a much shorter one")
     return encoded
 
 
@@ -139,7 +139,7 @@ def check_bucket(bucket: str) -> str:
         bucket = check_text("bucket name", bucket)
     bucket_bytes = len(bucket if bucket.isascii() else check_key(bucket, name="bucket name"))
     if not 0 < bucket_bytes <= BUCKET_BYTES_MAX:
-        raise Refused(f"the bucket name has {bucket_bytes} bytes: use 1 to {BUCKET_BYTES_MAX}")
+        raise InvalidArgument(f"the bucket name has {bucket_bytes} bytes: use 1 to {BUCKET_BYTES_MAX}")
     return bucket
 
 
@@ -147,9 +147,11 @@ def check_context(context: bytes) -> bytes:
     if not isinstance(context, bytes):
         raise TypeError(f"the context must be the bytes that a get or put returned, not {type(context).__name__}")
     if not context:
-        raise Refused("the context is empty: pass one that a get or put returned, or omit it to overwrite the value")
+        raise InvalidArgument(
+            "the context is empty: pass one that a get or put returned, or omit it to overwrite the value"
+        )
     if len(context) > CONTEXT_BYTES_MAX:
-        raise Refused(f"the context is too long ({len(context)} bytes): pass one that a get or put returned")
+        raise InvalidArgument(f"the context is too long ({len(context)} bytes): pass one that a get or put returned")
     return bytes.__bytes__(context)
 
 
@@ -179,21 +181,21 @@ def copies_or_default(name: str, copies: int | None) -> int:
 def check_copies(name: str, copies: int) -> int:
     copies = check_int(name, copies)
     if not 0 <= copies <= COPIES_MAX:
-        raise Refused(f"{name} is {copies}: use 1 to the replication factor, or 0 for the default")
+        raise InvalidArgument(f"{name} is {copies}: use 1 to the replication factor, or 0 for the default")
     return copies
 
 
 def check_deadline(deadline_ms: Duration) -> int:
     deadline_ms = check_duration("deadline_ms", deadline_ms)
     if not 0 < deadline_ms <= DEADLINE_MS_MAX:
-        raise Refused(f"the deadline is {deadline_ms} ms: use 1 to {DEADLINE_MS_MAX}")
+        raise InvalidArgument(f"the deadline is {deadline_ms} ms: use 1 to {DEADLINE_MS_MAX}")
     return deadline_ms
 
 
 def check_hedge(hedge_after_ms: Duration) -> int:
     hedge_after_ms = check_duration("hedge_after_ms", hedge_after_ms)
     if not 0 <= hedge_after_ms <= DEADLINE_MS_MAX:
-        raise Refused(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 for an adaptive one")
+        raise InvalidArgument(f"hedge_after_ms is {hedge_after_ms}: use a positive delay, or 0 for an adaptive one")
     return hedge_after_ms
 
 
@@ -205,7 +207,7 @@ def ttl_or_default(ttl_ms: Duration | None) -> int:
 def check_ttl(ttl_ms: Duration, *, name: str = "ttl_ms") -> int:
     ttl_ms = check_duration(name, ttl_ms)
     if not 0 <= ttl_ms <= TTL_MS_MAX:
-        raise Refused(f"{name} is {ttl_ms}: use 1 to {TTL_MS_MAX}, or 0 for a value that never expires")
+        raise InvalidArgument(f"{name} is {ttl_ms}: use 1 to {TTL_MS_MAX}, or 0 for a value that never expires")
     return ttl_ms
 
 
@@ -223,7 +225,7 @@ def check_duration(name: str, duration: Duration) -> int:
     if isinstance(duration, bool) or not isinstance(duration, int | float):
         raise TypeError(f"{name} must be an int, float or timedelta, not {type(duration).__name__}")
     if isinstance(duration, float) and not math.isfinite(duration):
-        raise Refused(f"{name} is {duration}: use a finite number")
+        raise InvalidArgument(f"{name} is {duration}: use a finite number")
     return operator.index(math.ceil(duration) if duration > 0 else math.floor(duration))
 
 

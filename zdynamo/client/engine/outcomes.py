@@ -8,7 +8,7 @@ from zdynamo import errors
 from zdynamo.plurals import counted
 from zdynamo.protocol import client as messages
 from zdynamo.protocol.linearizable import version_in
-from zdynamo.protocol.refusals import RefusalCause
+from zdynamo.protocol.refusals import RefusalCause, is_invalid_argument
 from zdynamo.protocol.request_types import OUTCOME_NAMES
 
 RETRY_AFTER_MS = 50  # The suggested delay when the client itself is overloaded.
@@ -132,6 +132,8 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.Overloaded(RETRY_AFTER_MS, reason)
         case messages.Refused(reason=reason, denied=("token" | "rights") as denied):
             raise errors.NotAllowed(reason, unknown=denied == "token")
+        case messages.Refused(reason=reason, retry=False) if is_invalid_argument(reason):
+            raise errors.InvalidArgument(reason)
         case messages.Refused(reason=reason, retry=retry):
             raise errors.Refused(reason, retry=retry)
         case DeadlinePassed():

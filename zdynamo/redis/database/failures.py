@@ -5,7 +5,7 @@ from functools import lru_cache
 
 from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
-from zdynamo.errors import NotAllowed, Overloaded, Refused, RequestError
+from zdynamo.errors import InvalidArgument, NotAllowed, Overloaded, Refused, RequestError
 from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.redis.replies import CommandError, Denial, Refusal
 from zdynamo.security.tokens import claimed_grant
@@ -35,7 +35,7 @@ def read_failure_of(error: RequestError) -> CommandError:
 
 def is_invalid(error: RequestError) -> bool:
     """Return True if the cluster refused the request itself, for example because of the size of its value."""
-    return type(error) is Refused and not error.retry
+    return isinstance(error, InvalidArgument) or (type(error) is Refused and not error.retry)
 
 
 def error_in(outcome: Outcome) -> RequestError:

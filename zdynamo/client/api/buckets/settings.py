@@ -84,14 +84,15 @@ def create_bucket(
         The `BucketInfo` of the active bucket.
 
     Raises:
-        Refused: A setting is invalid, or the bucket exists with other settings.
+        InvalidArgument: A setting is invalid.
+        Refused: The bucket exists with other settings.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:
         client.create_bucket("locks", consistency="linearizable")
     """
     if consistency not in get_args(Consistency):
-        raise errors.Refused(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
+        raise errors.InvalidArgument(f'consistency is {consistency!r}: use "eventual" or "linearizable"')
     consistency = cast("Consistency", check_text("consistency", consistency))
     if not isinstance(grouped, bool):
         raise TypeError(f"grouped must be True or False, not {type(grouped).__name__}")
@@ -124,8 +125,9 @@ def set_bucket(
         The `BucketInfo` with the new settings.
 
     Raises:
-        Refused: A setting is invalid, the bucket has neither been created nor configured in a file, or another
-            request changed the bucket at the same time.
+        InvalidArgument: A setting is invalid.
+        Refused: The bucket has neither been created nor configured in a file, or another request changed it at the same
+            time.
         RequestError: The request failed. `Client` lists the subclasses.
 
     Example:

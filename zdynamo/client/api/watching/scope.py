@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from msgspec import Struct
 
 from zdynamo.client.api.validation import check_bucket, check_int, check_key, copies_or_default
-from zdynamo.errors import Refused
+from zdynamo.errors import InvalidArgument
 from zdynamo.keyspace import DEFAULT_BUCKET, group_partition, partition_of
 from zdynamo.protocol.client import Topology
 from zdynamo.protocol.cluster import Layout
@@ -69,7 +69,7 @@ def scope_of(
     pr: int | None = None,
     keys_max: int = KEYS_MAX,
 ) -> Scope:
-    """Validate the arguments of `Client.watch`. Raises: TypeError, ValueError, Refused."""
+    """Validate the arguments of `Client.watch`. Raises: TypeError, ValueError, InvalidArgument."""
     if key is not None and prefix is None:
         watched = check_key(key)
     elif key is None and prefix is not None:
@@ -78,7 +78,7 @@ def scope_of(
         raise ValueError('pass exactly one of key and prefix; prefix="" watches the whole bucket')
     keys_max = check_int("keys_max", keys_max)
     if keys_max < 1:
-        raise Refused(f"keys_max is {keys_max}: use 1 or more")
+        raise InvalidArgument(f"keys_max is {keys_max}: use 1 or more")
     copies = copies_or_default("r", r)
     primary = copies_or_default("pr", pr)
     return Scope(check_bucket(bucket), watched, key is None, copies, primary, keys_max)
