@@ -3,12 +3,15 @@
 import _socket  # gevent patches `socket` and `os.close`, and binds them to one thread's event loop.
 import os
 import socket
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 
 from zdynamo.system.platforms import IS_WINDOWS
 
 DRAIN_BYTES = 4096
+
+_os = sys.modules[os.name]  # The module `posix`. eventlet patches only the copies of its functions in `os`.
 
 
 class Waker:
@@ -27,13 +30,13 @@ class Waker:
 
     def wake(self) -> None:
         try:  # noqa: SIM105 - `suppress` would double the cost.
-            os.write(self._far_end, b"!")
+            _os.write(self._far_end, b"!")
         except OSError:  # The pipe is full, so the reader wakes anyway. Or it is closed, so there is no reader.
             pass
 
     def drain(self) -> None:
         """Drain the pipe. Call this before checking for work, so that no wake-up is lost."""
-        os.read(self.fd, DRAIN_BYTES)
+        _os.read(self.fd, DRAIN_BYTES)
 
     def __del__(self, getpid: Callable[[], int] = os.getpid, close: Callable[[int], None] = _socket.close) -> None:
         """Close the pipe. The functions are bound early, because interpreter shutdown clears module globals."""

@@ -49,7 +49,7 @@ SERVERS = {
 PATCHES = {
     "gevent": "from gevent import monkey, spawn; monkey.patch_all()",
     "gevent-without-threads": "from gevent import monkey, spawn; monkey.patch_all(thread=False)",
-    "eventlet": "from eventlet import monkey_patch, spawn; monkey_patch(thread=False, os=False)",
+    "eventlet": "from eventlet import monkey_patch, spawn; monkey_patch(thread=False)",
 }
 
 
@@ -127,6 +127,21 @@ def test_a_call_a_lock_and_a_watch_work_in_greenlets(environment, patch):
     command = [sys.executable, "-c", f"{PATCHES[patch]}; import hosted; print(hosted.run(spawn))"]
 
     assert subprocess.check_output(command, env=environment, text=True, timeout=SETUP_MS / 1000).strip() == RESULT
+
+
+@pytest.mark.parametrize("patch", PATCHES)
+def test_concurrent_greenlets_share_a_client(environment, patch):
+    program = """
+from zdynamo import Client
+db = Client(deadline_ms=60_000)
+def count(key):
+    print(sum(not db.get(key).siblings for _ in range(20)))
+for greenlet in [spawn(count, f"absent {number}") for number in range(5)]:
+    greenlet.join() if hasattr(greenlet, "join") else greenlet.wait()
+"""
+    command = [sys.executable, "-c", PATCHES[patch] + program]
+
+    assert subprocess.check_output(command, env=environment, text=True, timeout=SETUP_MS / 1000).split() == ["20"] * 5
 
 
 @pytest.mark.parametrize("settings", [{}, {"GEVENT_SUPPORT": "True"}], ids=["threads", "gevent"])
