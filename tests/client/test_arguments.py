@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import sys
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
@@ -226,3 +227,14 @@ def test_a_field_that_could_exceed_the_frame_limit_is_not_sent():
 def test_a_setting_of_the_wrong_type_is_refused_at_construction(name):
     with pytest.raises(TypeError, match=f"the {name}.* must be a str, not int"):
         Client("inproc://nowhere", **{name: 1})
+
+
+@pytest.mark.parametrize("kind", [Client, AsyncClient])
+def test_an_unknown_keyword_causes_no_second_error_in_the_finalizer(kind, monkeypatch):
+    unraisable = []
+    monkeypatch.setattr(sys, "unraisablehook", unraisable.append)
+
+    with pytest.raises(TypeError, match="host"):
+        kind(host="localhost")
+
+    assert unraisable == []
