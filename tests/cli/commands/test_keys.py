@@ -80,3 +80,14 @@ def test_a_hash_selects_one_key_of_its_bucket(node, bucket, flags, code, output)
     done = keys(node, "--hash", f"{hash_of(bucket, b'key-7'):016x}", *flags)
 
     assert (done.returncode, done.stdout) == (code, output)
+
+
+def test_an_empty_default_bucket_points_to_the_others(node: ScriptedNode) -> None:
+    node.script = node.cluster.answer
+    node.cluster.values = {}
+
+    done = keys(node)
+
+    assert (done.returncode, done.stdout) == (0, "")
+    assert done.stderr.startswith("zdynamo: found no keys in bucket default: to list another, pass --bucket")
+    assert keys(node, "--json").stderr == keys(node, "--bucket", "other").stderr == ""

@@ -85,6 +85,8 @@ def keys(
                 _print_cursor(listing.cursor, count, as_json)
             raise
         _print_cursor(listing.cursor if count == limit else None, count, as_json)
+    if bucket == DEFAULT_BUCKET and not (count or after or as_json):
+        note(f"found no keys in bucket {bucket}: to list another, pass --bucket, or see zdynamo bucket list --all")
 
 
 def _print_key_with_hash(
