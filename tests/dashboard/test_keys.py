@@ -378,6 +378,7 @@ def test_the_routes_can_be_tried_at_docs(browser: Browser, server: RunningServer
     with open_page(browser, f"{server.url}/docs") as opened:
         route = opened.page.locator("details").filter(has_text="GET/v1/buckets/{bucket}/keys/{key}")
         route.locator("summary").click()
+        route.get_by_role("textbox", name="bucket Path parameter.").fill("default")
         route.get_by_role("textbox", name="key Path parameter.").fill("tried")
         route.get_by_role("button", name="Send").click()
 
