@@ -3,11 +3,13 @@
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from typing import Any
 
 import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, Request, sync_playwright
+
+from support.event_feed import EventFeed, event_feed
 
 WITHIN_MS = 20_000
 MISSING = "needs Chromium: apt-get install chromium, or CHROMIUM=/path/to/it"
@@ -64,7 +66,7 @@ def open_page(
     width: int = 1280,
     height: int = 800,
     scheme: str = "light",
-    events: str | None = None,
+    events: str | EventFeed | None = None,
     clock: bool = False,
     token: str = "",
 ) -> Iterator[OpenPage]:
@@ -77,8 +79,9 @@ def open_page(
     settings["ignore_https_errors"] = url.startswith("https:")  # The tests issue their own certificates.
     if token:
         settings["http_credentials"] = {"username": "anybody", "password": token}
-    with browser.new_context(**settings) as context:
+    with ExitStack() as feeds, browser.new_context(**settings) as context:
         page = context.new_page()
         if events is not None:
-            page.route("**/v1/events", lambda route: route.fulfill(content_type="text/event-stream", body=events))
+            feed = feeds.enter_context(event_feed(events)) if isinstance(events, str) else events
+            page.route("**/v1/events", lambda route: route.continue_(url=feed.url))
         yield OpenPage(page, url, clock)

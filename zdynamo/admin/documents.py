@@ -37,6 +37,8 @@ def layout_document(topology: Topology) -> dict[str, Any]:
         "n": topology.constants.n,
         "ids": [member.id for member in layout.members],
         "owners": layout.places,
+        "moving": layout.others,
+        "is_forming": topology.is_forming,
     }
 
 
@@ -53,6 +55,8 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
         "agree": agreement(after),
         "change": rebalance_document(after),
         "quorum": max((max(node.statistics.r, node.statistics.w) for node in nodes), default=0),  # 0 if none responds.
+        "r": max((node.statistics.r for node in nodes), default=0),
+        "w": max((node.statistics.w for node in nodes), default=0),
         "without_majority": {cause: len(each) for cause, each in after.missing_majorities()._asdict().items()},
         "total": total.document() if total else None,
         "zones": to_builtins(summarize_zones(after)),

@@ -14,6 +14,8 @@ const ROWS_MAX = 2_000;  // Further buckets are only counted.
 
 export class Buckets {
   #open; #button = byId("buckets-refresh");
+  #hasFailed = false;
+  #condition = "";  // The states of the nodes in the last snapshot.
 
   /** `open` is called with the name of the bucket that the user has selected. */
   constructor(open) {
@@ -22,12 +24,22 @@ export class Buckets {
     this.#load();
   }
 
+  /** Repeat a failed listing once for each change of the nodes' states. `nodes` is null while the connection is lost. */
+  retryAfterChange(nodes) {
+    if (this.#button.disabled) return;
+    const condition = JSON.stringify(nodes?.map(node => [node.id, node.state, node.error, !node.counters?.["partitions.recovering"]]));
+    if (nodes && this.#hasFailed && condition !== this.#condition) this.#load();
+    this.#condition = condition;
+  }
+
   async #load() {
     this.#button.disabled = true;
+    this.#hasFailed = true;
     try {
       const all = await request("GET", "v1/buckets?all=1");
       const listed = all.ok ? all : await request("GET", "v1/buckets");
       if (!listed.ok) throw new RequestError(errorOf(listed));
+      this.#hasFailed = !all.ok;
       const { buckets } = jsonOf(listed);
       buckets.sort((one, other) => !one.keys - !other.keys);  // Empty ones last, such as the unused Redis databases.
       this.#show(buckets.slice(0, ROWS_MAX));

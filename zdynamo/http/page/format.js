@@ -46,4 +46,7 @@ export function timestamp(at) {
   return Number.isNaN(date.getTime()) ? `${at} ms` : `${date.toISOString().replace("T", " ").replace("Z", " UTC")}`;
 }
 
+/** Join words as in "a, b and c". */
+export const joined = words => new Intl.ListFormat("en-GB").format(words);
+
 export const plural = (number, noun, several = `${noun}s`) => `${count(number)} ${number === 1 ? noun : several}`;

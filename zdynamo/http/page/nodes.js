@@ -1,6 +1,6 @@
 // The table of members, with their state and load, grouped by zone.
 
-import { html, setText, table } from "./dom.js";
+import { byId, html, setText, table } from "./dom.js";
 import { bytes, count, ms, plural, duration, stateOf } from "./format.js";
 
 const COLUMNS = [
@@ -40,12 +40,15 @@ export class Nodes {
       line.addEventListener("pointerleave", () => this.#highlight(null));
     });
     for (const zone of snapshot.zones ?? []) {
-      body.append(zoneHeading(zone), ...lines.filter((_, index) => snapshot.nodes[index].zone === zone.name));
+      body.append(zoneHeading(zone, snapshot.isStale), ...lines.filter((_, index) => snapshot.nodes[index].zone === zone.name));
     }
     if (this.#table && hasSameNodes(this.#table, updated)) updateCells(this.#table, updated);
     else this.#container.replaceChildren(this.#table = updated);
     const alive = snapshot.nodes.filter(node => node.state === "alive").length;
-    setText(this.#about, alive === snapshot.nodes.length ? "all alive" : `${plural(snapshot.nodes.length - alive, "node")} not alive`);
+    const about = alive === snapshot.nodes.length ? "all alive" : `${plural(snapshot.nodes.length - alive, "node")} not alive`;
+    setText(this.#about, snapshot.isStale ? "states unknown" : about);
+    byId("zone-warning").hidden = !snapshot.zone_warning;
+    setText(byId("zone-warning"), snapshot.zone_warning ? `Warning: ${snapshot.zone_warning}.` : "");
   }
 }
 
@@ -64,9 +67,9 @@ function updateCells(table, updated) {
 /** Nodes measure round trips in whole milliseconds. */
 const roundTrip = time => time === null || time === undefined ? "–" : `${time || "<1"} ms`;
 
-function zoneHeading({ name, nodes, alive, first_of: firstOf, round_trips: roundTrips }) {
+function zoneHeading({ name, nodes, alive, first_of: firstOf, round_trips: roundTrips }, isStale) {
   const facts = [
-    `${alive} of ${nodes} alive`,
+    isStale ? plural(nodes, "node") : `${alive} of ${nodes} alive`,
     `first owner of ${plural(firstOf, "partition")}`,
     ...roundTrips.slice(0, ROUND_TRIPS_MAX).map(each => `${roundTrip(each.ms)} to ${each.zone || "no zone"}`),
   ];
@@ -95,9 +98,11 @@ function row(node, colours) {
   ];
 }
 
-/** Return the node's name, linked to its dashboard if it has a TCP address. */
-const dashboardLink = ({ name, http }) =>
-  HOST_PORT.test(http) ? html("a", { href: `http://${http}/`, title: `Dashboard of ${name}` }, name) : name;
+export const hasDashboard = node => HOST_PORT.test(node.http);
+
+/** Return the node's name, linked to its dashboard if it has one. A page that uses TLS links only to TLS. */
+export const dashboardLink = node => hasDashboard(node)
+  ? html("a", { href: `${location.protocol}//${node.http}/`, title: `Dashboard of ${node.name}` }, node.name) : node.name;
 
 function meter(share) {
   const percent = Math.round(share * 100), bar = html("span.bar");

@@ -1,16 +1,19 @@
 // The ring diagram has one band per replica, with the first owner outermost. Partitions are sorted by owner, so
 // partitions with the same owners form one arc whose width is proportional to their number.
 
+import { Availability } from "./availability.js";
 import { svg, html, setText } from "./dom.js";
 import { plural, stateOf } from "./format.js";
 
 const OUTER = 236, HOLE = 118, GAP = 3;
 const DRAWN_MAX = 4096;  // Maximum segments. Above this, each segment shows the first of several partitions.
 const LISTED_MAX = 5;  // Maximum owners listed in the centre.
+const RIMS = { fewer: "an owner is unavailable", few: "too few owners for a quorum" };  // By CSS class.
 
 export class Ring {
   #layout = null;
   #snapshot = null;
+  #availability = null;
   #colours = new Map();
   #nodes = new Map();
   #order = [];  // Partitions in drawing order, clockwise from the top.
@@ -45,13 +48,13 @@ export class Ring {
     this.#layout = layout;
     [this.#order, this.#runs] = ordered(layout.owners);
     this.#svg.setAttribute("aria-valuemax", this.#runs.length - 1);
-    if (this.#selected >= layout.owners.length) this.#selected = null;
     this.#redraw();
     if (this.#snapshot) this.show(this.#snapshot, this.#colours);
   }
 
   show(snapshot, colours) {
     this.#snapshot = snapshot;
+    this.#availability = new Availability(this.#layout, snapshot);
     this.#colours = colours;
     this.#nodes = new Map(snapshot.nodes.map(node => [node.id, node]));
     for (const { id, base, marks } of this.#bands) {
@@ -61,9 +64,8 @@ export class Ring {
       set(marks, "fill", state === "alive" ? "none" : `url(#mark-${state})`);
       set(marks, "data-state", state);
     }
-    this.#showRims();
-    this.#showLegend();
-    this.#showMiddle();
+    this.#showLegend(this.#showRims());
+    this.#select(this.#selected);
   }
 
   /** Dim the arcs of all other nodes. If `id` is null, dim none. */
@@ -103,31 +105,32 @@ export class Ring {
     setText(this.#about, `${plural(partitions, "partition")}, ${each} each${several}`);
   }
 
-  /** Draw a rim around the partitions that have an owner that is not alive. */
+  /** Draw a rim around the partitions that have an owner that is not alive, and return the kinds of rim. */
   #showRims() {
-    let fewer = "", few = "";
-    for (const { from, to } of this.#runs) {
-      const { alive, total } = this.#alive(this.#order[from]);
-      if (alive === total) continue;
-      const d = sector(from / this.#order.length, to / this.#order.length, OUTER + 10, OUTER + 4);
-      if (alive < Math.min(this.#snapshot.quorum || 1, total)) few += d;
-      else fewer += d;
+    const kinds = this.#order.map(partition => this.#rimOf(partition)), total = kinds.length, paths = { fewer: "", few: "" };
+    for (let at = 0, from = 0; at < total; at++) {
+      if (kinds[at + 1] === kinds[at]) continue;
+      if (kinds[at]) paths[kinds[at]] += sector(from / total, (at + 1) / total, OUTER + 10, OUTER + 4);
+      from = at + 1;
     }
-    const rims = [["fewer", fewer], ["few", few]].filter(([, d]) => d);
-    this.#rims.replaceChildren(...rims.map(([name, d]) => svg("path", { d, class: name })));
+    const drawn = Object.keys(paths).filter(kind => paths[kind]);
+    this.#rims.replaceChildren(...drawn.map(kind => svg("path", { d: paths[kind], class: kind })));
+    return drawn;
   }
 
-  #alive(partition) {
-    const { owners, ids } = this.#layout;
-    const states = owners[partition].map(index => this.#nodes.get(ids[index])?.state);
-    return { alive: states.filter(state => state === "alive").length, total: states.length };
+  /** Return a partition's key in `RIMS`, or "" if it has no rim. */
+  #rimOf(partition) {
+    if (this.#snapshot.isStale) return "";
+    const { alive, total, canRead, canWrite } = this.#availability.of(partition);
+    return !(canRead && canWrite) ? "few" : alive < total ? "fewer" : "";
   }
 
-  #showLegend() {
+  #showLegend(rims) {
     const zones = [...new Set(this.#snapshot.nodes.map(node => node.zone))].sort();
     const groups = zones.map(zone => html("div.zone", { role: "group", "aria-label": zone ? `zone ${zone}` : "nodes" },
       zones.length > 1 || zone ? html("span.zone-name", {}, zone ? `zone ${zone}` : "no zone") : null,
       ...this.#snapshot.nodes.filter(node => node.zone === zone).map(node => this.#chip(node))));
+    groups.push(...rims.map(kind => html("span.chip.rim", {}, html(`span.swatch.${kind}`, { "aria-hidden": "true" }), `Rim: ${RIMS[kind]}`)));
     const key = groups.map(group => group.textContent).join();
     if (this.#legend.dataset.key === key) return;  // The legend is unchanged.
     this.#legend.dataset.key = key;
@@ -150,7 +153,7 @@ export class Ring {
   }
 
   #summary() {
-    if (!this.#snapshot) return [{ text: "..." }];
+    if (this.#snapshot.isStale) return [{ text: "?", class: "huge" }, { text: "states unknown" }];
     const { nodes } = this.#snapshot, others = nodes.filter(node => node.state !== "alive");
     const lines = others.slice(0, 3).map(node => ({ text: `${stateOf(node).mark} ${node.name} ${node.state}`, class: stateOf(node).name }));
     if (others.length > 3) lines.push({ text: `and ${others.length - 3} more` });
@@ -167,8 +170,9 @@ export class Ring {
   }
 
   #select(partition) {
-    if (!this.#layout || partition !== null && !this.#layout.owners[partition]) return;
     this.#selected = partition;
+    if (!this.#snapshot) return;  // `show` will select it.
+    if (!this.#layout.owners[partition]) this.#selected = partition = null;
     const total = this.#order.length, run = partition === null ? null : this.#runs[this.#runOf(partition)];
     this.#outline.setAttribute("d", run ? sector(run.from / total, run.to / total, OUTER + 2, HOLE - 2) : "");
     this.#showMiddle();
@@ -187,10 +191,11 @@ export class Ring {
     const { owners, ids } = this.#layout;
     const names = owners[partition].map(index => this.#nodes.get(ids[index])).map(node => node
       ? `${node.name}${node.zone ? ` in ${node.zone}` : ""}${node.state === "alive" ? "" : ` (${node.state})`}` : "unknown");
-    const { alive, total } = this.#alive(partition);
-    const verdict = alive === total ? "" : alive < Math.min(this.#snapshot.quorum || 1, total)
-      ? " Fewer owners are alive than R or W needs, so requests can fail unless their bucket is sloppy."
-      : ` ${alive} of ${total} owners are alive.`;
+    const { alive, total } = this.#availability.of(partition);
+    const verdict = {
+      fewer: ` ${alive} of ${total} owners are alive, which is enough for a quorum.`,
+      few: " Too few owners are available for a strict quorum, so requests can fail.",
+    }[this.#rimOf(partition)] ?? "";
     const others = otherCount ? ` ${plural(otherCount, "other has", "others have")} the same owners.` : "";
     return `Partition ${partition}: ${names.join(", ")}.${others}${verdict}`;
   }
@@ -234,6 +239,7 @@ function radii(band, copies) {
 }
 
 function sector(from, to, outer, inner) {
+  if (to - from === 1) return sector(0, 0.5, outer, inner) + sector(0.5, 1, outer, inner);  // SVG omits an arc whose ends meet.
   const point = (share, radius) => {
     const angle = 2 * Math.PI * share;
     return `${(radius * Math.sin(angle)).toFixed(2)} ${(-radius * Math.cos(angle)).toFixed(2)}`;

@@ -8,7 +8,7 @@ const RETRY_MS = 1_000;  // Delay before reopening a stream that the browser aba
 const RETRY_MS_MAX = 60_000;  // Upper bound for Retry-After.
 const HIDDEN_MS = 30_000;  // The stream is closed after the page has been hidden this long.
 
-/** Call `handlers.layout`, `.snapshot` and `.silent` with events, and `.connection` with null or (problem, label). */
+/** Call `handlers.layout` and `.snapshot` with events, `.lost` with (problem, label), and `.paused` once the page stops listening. */
 export function listen(handlers) {
   let source = null, lastEventAt = Date.now(), lostAt = null, hideTimer = 0, notBefore = 0;
 
@@ -23,8 +23,9 @@ export function listen(handlers) {
     lastEventAt = Math.max(lastEventAt, Date.now() - TIMEOUT_MS / 2);
     source = new EventSource("v1/events");
     source.addEventListener("layout", onEvent(handlers.layout));
-    source.addEventListener("snapshot", onEvent(document_ => { handlers.connection(null); handlers.snapshot(document_); }));
-    source.addEventListener("silent", onEvent(handlers.silent));
+    source.addEventListener("snapshot", onEvent(handlers.snapshot));
+    source.addEventListener("silent", onEvent(({ error }) =>
+      handlers.lost(`The dashboard's server gets no response from the cluster: ${error}.`, "no response")));
     source.onerror = () => {
       if (source && source.readyState === EventSource.CLOSED) {  // The browser does not retry, for example after a 503.
         close();
@@ -40,7 +41,7 @@ export function listen(handlers) {
 
   const reportLost = () => {
     lostAt = lostAt || Date.now();
-    handlers.connection(`Connection lost since ${clock(lostAt)}. Trying again ...`, "connection lost");
+    handlers.lost(`Connection lost since ${clock(lostAt)}. Trying again ...`, "connection lost");
   };
 
   /** Fetch the error and Retry-After, which EventSource does not expose, and schedule a reconnection. */
@@ -50,7 +51,7 @@ export function listen(handlers) {
       const response = await request("GET", "v1/events?limit=1");
       if (!response.ok) {
         waitMs = Math.min(RETRY_MS_MAX, Number(response.headers.get("retry-after")) * 1_000 || RETRY_MS);
-        handlers.connection(`${errorOf(response)}. Trying again in ${duration(waitMs)} ...`, "refused");
+        handlers.lost(`${errorOf(response)}. Trying again in ${duration(waitMs)} ...`, "refused");
       }
     } catch (error) {
       if (!(error instanceof RequestError)) throw error;
@@ -71,7 +72,7 @@ export function listen(handlers) {
 
   document.addEventListener("visibilitychange", () => {
     clearTimeout(hideTimer);
-    if (document.hidden) hideTimer = setTimeout(close, HIDDEN_MS);
+    if (document.hidden) hideTimer = setTimeout(() => { close(); handlers.paused(); }, HIDDEN_MS);
     else if (!source) open();
   });
   addEventListener("pagehide", close);

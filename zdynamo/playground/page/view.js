@@ -94,7 +94,9 @@ export class View {
     ])));
     const places = frame.ring.owners.map(each => each.map(name => names.indexOf(name)));
     this.#ring.setLayout({ owners: places, ids: names, n: run.setup.n, partitions: places.length });
-    this.#ring.show({ nodes, quorum: 0 }, colours);
+    const majority = Math.floor(run.setup.n / 2) + 1;
+    const { r, w } = run.setup.bucket === "linearizable" ? { r: majority, w: majority } : run.setup;
+    this.#ring.show({ nodes, r, w }, colours);
     this.#ring.choose(partition);
   }
 }
