@@ -47,6 +47,23 @@ IS_IN_VIEW = """element => {
   return [[0.02, 0.1], [0.98, 0.1], [0.5, 0], [0.5, 0.5], [0.5, 1], [0.02, 0.9], [0.98, 0.9]].every(([across, down]) =>
     element.contains(document.elementFromPoint(x + across * width, y + 1 + down * (height - 2))));
 }"""
+# Step through the whole run, and return the sentences that their box cuts off.
+CLIPPED_SENTENCES = """() => [...document.querySelectorAll("#steps li")].flatMap(() => {
+  const box = document.querySelector("#sentence"), found = box.scrollHeight > box.clientHeight ? [box.textContent] : [];
+  document.querySelector("#next").click();
+  return found;
+})"""
+# Return the captions and clients that leave the picture, or overlap a client or another node.
+COLLISIONS = """() => {
+  const all = selector => [...document.querySelectorAll(selector)], box = element => element.getBoundingClientRect();
+  const meet = (one, other) =>
+    one.left < other.right && other.left < one.right && one.top < other.bottom && other.top < one.bottom;
+  const stage = box(document.querySelector("#stage"));
+  const collides = one => box(one).left < stage.left || box(one).right > stage.right ||
+    all(".node .caption, .node circle, .client rect").some(other =>
+      other.parentNode !== one.parentNode && meet(box(one), box(other)));
+  return all(".node .caption, .client rect").filter(collides).map(each => each.parentNode.textContent);
+}"""
 LINK_OF_0_4 = (
     "eyJzZXR1cCI6eyJzZWVkIjowLCJub2RlcyI6NSwibiI6MywiciI6MiwidyI6MiwiYnVja2V0Ijoic2libGluZ3MiLCJzdHJpY3QiOmZhbHNlLCJ3"
     "aXRob3V0IjpbXX0sImFjdGlvbnMiOlt7ImF0X21zIjowLCJraW5kIjoia2lsbCIsIm5vZGUiOiJjIn0seyJhdF9tcyI6NTAwLCJraW5kIjoicHV0"
@@ -55,6 +72,7 @@ LINK_OF_0_4 = (
 )
 RING_PRESETS = ("consistent-hashing", "adding-a-node")
 MARKUP = "<img src=x onerror=alert(1)>"
+expect.set_options(timeout=WITHIN_MS)
 
 
 @pytest.fixture(scope="module")
@@ -309,6 +327,141 @@ def test_a_changed_setting_replays_the_same_actions(page):
 
     expect(page.locator("#error")).to_contain_text("start with 1 node")
     expect(page.locator("input[value=gossip]")).to_be_checked()
+
+
+def rewind_and_get(page):
+    page.click("#first")
+    page.get_by_role("button", name="Get", exact=True).click()
+
+
+@pytest.mark.parametrize(
+    "discard",
+    [
+        lambda page: page.select_option("[name=nodes]", "4"),
+        lambda page: page.select_option("[name=bucket]", "counter"),
+        lambda page: page.click("#reset"),
+        lambda page: page.select_option("#preset", "gossip"),
+        lambda page: page.get_by_role("button", name="Sloppy", exact=True).click(),
+        rewind_and_get,
+    ],
+    ids=["nodes", "data type", "new run", "experiment", "variant", "action after rewinding"],
+)
+def test_back_restores_a_discarded_run_with_its_title_and_forward_discards_it_again(page, discard):
+    choose(page, "sloppy-quorums")
+    page.keyboard.press("End")
+    press(page, "Heal all")
+    built = story(page)
+
+    discard(page)
+    expect(page.locator("#steps")).not_to_contain_text("All links work")
+    page.wait_for_selector(IDLE)
+    discarded = story(page)
+    page.go_back()
+
+    expect(page.locator("#steps")).to_contain_text("All links work")
+    page.wait_for_selector(IDLE)
+    assert (story(page), page.inner_text("#title")) == (built, "Sloppy quorums")
+    assert [page.input_value(each) for each in ("#preset", "[name=nodes]")] == ["sloppy-quorums", "5"]
+    page.go_forward()
+    expect(page.locator("#steps")).not_to_contain_text("All links work")
+    assert story(page) == discarded
+
+
+def test_undo_returns_to_the_step_that_was_shown_and_never_leaves_the_page(browser, url):
+    with open_page(browser, f"{url}#preset=quorums") as opened:
+        page = opened.page
+        page.wait_for_selector(IDLE)
+        type_keys(page, "ArrowRight", "ArrowRight")
+        page.select_option("[name=nodes]", "4")
+        expect(page.locator("#title")).to_have_text("Free play")
+        expect(page.locator("#preset")).to_have_value("")
+
+        page.click("#undo")
+
+        expect(page.locator("#position")).to_have_value("2")
+        expect(page.locator("#undo")).to_be_disabled()
+        page.click("#undo", force=True)
+        expect(page.locator("#title")).to_have_text("Quorums")
+
+
+def test_after_a_damaged_link_the_shown_run_can_be_copied_and_restored(page, url):
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    press(page, "Put")
+    link = page.url
+    page.goto(f"{url}#run=%%%")
+    expect(page.locator("#error")).to_contain_text("This link is damaged")
+
+    page.click("#share")
+    expect(page.locator("#share")).to_have_text("Copied")
+    assert page.evaluate("navigator.clipboard.readText()") == link
+    press(page, "New run", "Undo")
+
+    expect(page.locator("#steps")).to_contain_text("succeeds")
+
+
+def test_a_second_split_replaces_the_first(page):
+    press(page, "Split")
+    page.select_option("#sides", "b d | a c e")
+
+    press(page, "Split")
+
+    assert faulty_links(page) == "a-b a-d b-c b-e c-d d-e"
+    assert page.inner_text("#sentence").endswith("b and d on one side and a, c and e on the other.")
+
+
+@pytest.mark.parametrize("control", ["#preset", "[name=nodes]"])
+def test_the_arrow_keys_step_while_a_list_has_the_focus(page, control):
+    choose(page, "quorums")
+    page.focus(control)
+
+    type_keys(page, "ArrowRight")
+
+    assert (page.input_value("#preset"), page.input_value("#position")) == ("quorums", "1")
+
+
+@pytest.mark.parametrize("bucket", ["counter", "set"])
+def test_enter_adds_to_a_counter_or_set(page, bucket):
+    page.select_option("[name=bucket]", bucket)
+    page.wait_for_selector(IDLE)
+
+    page.fill("[name=value]", "7")
+    type_keys(page, "Enter")
+
+    assert "adds '7' to 'cart'" in story(page)
+
+
+@pytest.mark.parametrize(("focused", "kept"), [("b", "b"), ("f", "a")])
+def test_the_focus_stays_on_a_node_when_stepping_back_before_a_join(page, focused, kept):
+    press(page, "Add a node")
+    page.get_by_role("button", name=f"Node {focused},").focus()
+
+    type_keys(page, "Home")
+
+    expect(page.get_by_role("button", name=f"Node {kept},")).to_be_focused()
+
+
+def test_a_phone_shows_whole_sentences_and_the_lesson_and_has_large_controls(browser, url):
+    with open_page(browser, f"{url}#preset=merkle-trees&variant=2", width=390, height=844) as opened:
+        page = opened.page
+        page.wait_for_selector(IDLE)
+        page.locator("#copies").scroll_into_view_if_needed()
+
+        assert page.evaluate(CLIPPED_SENTENCES) == []
+        assert page.locator("#lesson").evaluate(IS_IN_VIEW)
+        assert min(each.bounding_box()["height"] for each in page.locator("button:visible, select:visible").all()) >= 38
+
+
+@pytest.mark.parametrize(("nodes", "width"), [(2, 390), (5, 390), (6, 390), (6, 1280)])
+def test_long_captions_neither_overlap_nor_leave_the_picture(browser, url, width, nodes):
+    actions = [{"at_ms": 0, "kind": "get", "node": name, "key": "k"} for name in "abcdef"[:nodes]]
+    actions.append({"at_ms": 50, "kind": "put", "node": "a", "key": "k", "value": "W😀" * 16})
+    run = json.dumps({"setup": {"nodes": nodes, "n": nodes}, "actions": actions})
+    with open_page(browser, f"{url}#run={base64.urlsafe_b64encode(run.encode()).decode()}", width=width) as opened:
+        opened.page.wait_for_selector(IDLE)
+        opened.page.keyboard.press("End")
+
+        assert opened.page.locator(".caption.stored").count() == nodes
+        assert opened.page.evaluate(COLLISIONS) == []
 
 
 def test_the_table_shows_receipts_once_the_client_fails_over(page):

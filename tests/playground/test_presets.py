@@ -31,7 +31,7 @@ ENDINGS = {
         (["returns the siblings 'tea, milk' and 'tea, eggs'"], dict.fromkeys("ab", CARTS)),
     ],
     "sloppy-quorums": [
-        (["it needs 2 of the key's replicas, and reaches 1"], {}),
+        (["it needs 2 owners, and reaches 1"], {}),
         (["c is down, so a stores 'milk' under 'cart' with a hint for c.", "succeeds"], dict.fromkeys("abe", MILK)),
         (["puts 'milk'", "put through e fails", "returns 'tea'"], dict.fromkeys("cde", TEA)),
         (["puts 'milk'", "succeeds", "returns 'tea'"], dict.fromkeys("abe", MILK) | dict.fromkeys("cd", TEA)),
@@ -69,7 +69,7 @@ ENDINGS = {
     "retries": [
         (["puts 'shipped'", "succeeds", "a resumes", "returns 'paid'"], {name: ["'paid'"] for name in "abc"}),
         (
-            ["client retries", "'shipped' under 'order', with the receipt", "a resumes", "returns 'shipped'"],
+            ["client retries", "with a receipt", "'shipped' under 'order'.", "a resumes", "returns 'shipped'"],
             {name: ["'shipped'"] for name in "abc"},
         ),
     ],

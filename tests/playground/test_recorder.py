@@ -83,7 +83,7 @@ def test_a_put_is_described_and_its_messages_are_recorded():
         (5, "a stores 'milk' under 'cart'."),
         (5, "a sends the write to b."),
         (10, "b stores 'milk' under 'cart'."),
-        (20, "The put through a succeeds after 20 ms, confirmed by W=2 of the replicas."),
+        (20, "The put through a succeeds after 20 ms, confirmed by W=2 owners."),
     ]
     assert [(each.sent_ms, each.sender, each.target, each.label) for each in recording.flights] == [
         (0, "client", "a", "put"), (5, "a", "b", "write"), (10, "b", "a", "ok"), (15, "a", "client", "ok"),
@@ -207,7 +207,7 @@ def test_random_actions_are_refused_or_replayed_and_exported(bucket, failover):
         (
             [action(0, "add", "a", "k", "-3"), action(50, "get", "b", "k")],
             {"bucket": "counter", "r": 1},
-            ["returns -3 after 10 ms, read from R=1 of the replicas."],
+            ["returns -3 after 10 ms, read from R=1 owner."],
         ),
     ],
 )
@@ -215,3 +215,61 @@ def test_faults_and_requests_are_described_with_their_effects(actions, setup, se
     story = "\n".join("".join(step.parts) for step in replay(*actions, **setup).steps)
 
     assert [sentence for sentence in sentences if sentence not in story] == [], story
+
+
+def story_of(*actions, **settings):
+    return ["".join(step.parts) for step in replay(*actions, **settings).steps]
+
+
+def test_a_request_at_the_time_limit_has_a_result_and_leaves_a_valid_run(monkeypatch):
+    for module in ("runs", "recorder"):
+        monkeypatch.setattr(f"zdynamo.playground.{module}.TIME_MS_MAX", 100)
+
+    recording = replay(action(100, "put", "a", "k", "1"))
+
+    assert "succeeds" in recording.steps[-1].parts[-1]
+    assert record(decode_run(json.encode(recording.run))) == recording
+
+
+def test_a_saved_run_with_two_splits_says_that_the_first_remains():
+    first, second = story_of(action(0, "split", side="a"), action(0, "split", side="b"), nodes=3)[1:]
+
+    assert first.endswith("b and c on the other.")
+    assert second.endswith("a and c on the other, and the earlier cuts remain.")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("via", "copies"), [("a", "No copy has changed"), ("e", "Nodes that stored it keep it")])
+def test_an_unknown_outcome_says_whether_a_node_stored_the_write_and_advises_waiting(via, copies):
+    story = story_of(action(0, "isolate", via), action(0, "put", via, "cart", "milk"), nodes=5, n=3)
+
+    assert any(each.endswith(f"unknown. {copies}. After a fault, wait until the nodes notice it.") for each in story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("strict", "endings"),
+    [
+        (True, ["it needs 2 owners, and reaches 1."] * 3),
+        (False, ["or fallbacks with a value, and reaches 1.", "by W=2 nodes.", "it needs 2 owners, and reaches 1."]),
+    ],
+)
+def test_a_result_says_whether_only_owners_count(strict, endings):
+    requests = [action(2_000 + 100 * at, kind, "e", "cart") for at, kind in enumerate(("get", "put", "delete"))]
+
+    story = story_of(action(0, "split", side="ae"), *requests, nodes=5, n=3, strict=strict)
+
+    results = [each for each in story if " through e " in each]
+    assert [result[-len(ending) :] for result, ending in zip(results, endings, strict=True)] == endings
+
+
+@pytest.mark.slow
+def test_only_the_retried_put_mentions_its_receipt():
+    puts = action(0, "put", "a", "cart", "milk"), action(1_500, "put", "a", "cart", "tea")
+
+    story = story_of(action(0, "pause", "c"), *puts, nodes=5, n=3)
+
+    assert "e stores 'tea' under 'cart'." in story
+    assert [each for each in story if "receipt" in each] == [
+        "d stores 'milk' under 'cart', with a receipt, because this write is a retry and must apply only once."
+    ]

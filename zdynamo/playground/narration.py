@@ -23,7 +23,7 @@ FAULTS = {
     "slow": f"The link between {{node}} and {{other}} slows down: a message takes {SLOW_MS} ms.",
     "reconnect": "The link between {node} and {other} works normally again.",
     "isolate": "{node} is isolated: its links to all other nodes are cut.",
-    "split": "The network splits, with {side} on one side and {rest} on the other.",
+    "split": "The network splits, with {side} on one side and {rest} on the other{earlier}.",
     "heal": "All links work normally again.",
     "purge": "The running nodes erase their tombstones, and so forget that the keys were deleted.",
 }
@@ -62,7 +62,7 @@ OPINIONS = {
 }
 FAILURES = {
     errors.ConditionFailed: "the key has changed since this client's get, so nothing is written",
-    errors.OutcomeUnknown: "too few nodes confirmed it, but those that stored it keep it",
+    errors.OutcomeUnknown: "too few nodes confirmed it, so its outcome is unknown. {aftermath}",
     errors.DeadlineExceeded: "{node} did not respond in time",
     errors.Unreachable: "{node} is not running",
 }
@@ -84,8 +84,9 @@ def marked(name: str) -> str:
 
 def describe_start(setup: Setup) -> Sentence:
     nodes = counted(setup.nodes, "node is", "nodes are")
-    replicas = f"N={counted(setup.n, 'replica')}"
-    return Sentence(f"{nodes} ready: each key has {replicas}, a get waits for R={setup.r} and a put for W={setup.w}.")
+    quorums = f"a get waits for R={setup.r} and a write for W={setup.w}"
+    quorums = "and a request waits for a majority of them" if setup.bucket == "linearizable" else quorums
+    return Sentence(f"{nodes} ready: each key has N={counted(setup.n, 'replica')}, {quorums}.")
 
 
 def describe_fault(action: Action, frame: Frame) -> Sentence:
@@ -93,6 +94,8 @@ def describe_fault(action: Action, frame: Frame) -> Sentence:
     if action.kind == "split":
         names["side"] = listed(action.side)
         names["rest"] = listed(name for name in frame.processes if name not in action.side)
+        within = (ms is None and (one in action.side) == (other in action.side) for one, other, ms in frame.links)
+        names["earlier"] = ", and the earlier cuts remain" * any(within)
     return Sentence(FAULTS[action.kind].format_map(names), "action")
 
 
@@ -110,19 +113,25 @@ def describe_request(request: Request) -> Sentence:
     return Sentence(f"{client} {what}.", "action", action.key)
 
 
-def describe_outcome(request: Request, now_ms: int, setup: Setup) -> Sentence:
+def describe_outcome(request: Request, now_ms: int, setup: Setup, began: Frame, frame: Frame) -> Sentence:
+    """Describe the result of a request that was sent in the frame `began`, and has ended in `frame`."""
     action, error = request.action, request.future.exception()
     node = marked(request.via) if request.via else "the cluster"
     subject = f"The {action.kind} through {node}" if request.via else f"The {action.kind}"
     after = f"after {now_ms - action.at_ms:,} ms"
     if isinstance(error, errors.QuorumNotMet):
-        reason = f"it needs {error.needed} of the key's replicas, and reaches {error.got}"
+        reason = f"it needs {_needed(action, error.needed, setup)}, and reaches {error.got}"
         return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
     if error:
-        reason = next((text.format(node=node) for kind, text in FAILURES.items() if isinstance(error, kind)), "")
-        return Sentence(f"{subject} fails {after}: {reason or error}.", "failure", action.key)
-    quorum = f"R={setup.r}" if action.kind == "get" else f"W={setup.w}"
-    quorum = "a majority of the owners" if setup.bucket == "linearizable" else f"{quorum} of the replicas"
+        is_unchanged = began.copies.get(action.key, {}) == frame.copies.get(action.key, {})
+        aftermath = "No copy has changed" if is_unchanged else "Nodes that stored it keep it"
+        aftermath += ". After a fault, wait until the nodes notice it" * _has_unnoticed_fault(began)
+        reason = next((text for kind, text in FAILURES.items() if isinstance(error, kind)), "{error}")
+        reason = reason.format(node=node, aftermath=aftermath, error=error)
+        return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
+    letter, count = ("R", setup.r) if action.kind == "get" else ("W", setup.w)
+    quorum = f"{letter}={counted(count, 'owner' if setup.strict else 'node')}"
+    quorum = "a majority of the owners" if setup.bucket == "linearizable" else quorum
     if action.kind != "get":
         return Sentence(f"{subject} succeeds {after}, confirmed by {quorum}.", "result", action.key)
     values = [format_value(value) for value in request.future.result().siblings]
@@ -152,10 +161,11 @@ def describe_copies(before: Frame, after: Frame, arrived: list[Flight], setup: S
     sources = {flight.target: SOURCES[flight.label] for flight in arrived if flight.label in SOURCES}
     for key, copies in after.copies.items():
         changes = defaultdict[tuple[str, str], list[str]](list)
+        receipts = max((copy.receipts for copy in before.copies.get(key, {}).values()), default=0)
         for name in after.processes:
             old, new = before.copies.get(key, {}).get(name), copies.get(name)
             if old != new:
-                changes[_change(repr(key), old, new, sources.get(name, ""), setup)].append(name)
+                changes[_change(repr(key), old, new, sources.get(name, ""), receipts, setup)].append(name)
         for (verb, rest), names in changes.items():
             hints = copies[names[0]].hints if verb == "store" else []
             cause = f"{_absence(hints, after)}, so " if hints else ""
@@ -191,8 +201,8 @@ def describe_ring(before: Frame, after: Frame) -> Iterator[Sentence]:
         yield Sentence("Rebalancing ends, so the former owners can delete their copies.")
 
 
-def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Setup) -> tuple[str, str]:
-    """Return the verb and the rest of a sentence about one copy."""
+def _change(key: str, old: Copy | None, new: Copy | None, source: str, receipts: int, setup: Setup) -> tuple[str, str]:
+    """Return the verb and the rest of a sentence about one copy. `receipts` is the most that any copy had before."""
     if new is None:
         return "drop", f"the {'copy' if old and old.values else 'tombstone'} of {key}"
     if new.hidden and not (old and old.hidden == new.hidden):
@@ -211,8 +221,25 @@ def _change(key: str, old: Copy | None, new: Copy | None, source: str, setup: Se
     if len(new.values) > 1:
         rule = f"gets return only the latest, {new.values[-1]}" if setup.bucket == "lww" else "they are siblings"
         return "store", f"{joined(new.values)}{hint}{source}: no writer saw the other's value, so {rule}"
-    receipt = ", with the receipt of a retry" if new.receipts else ""
+    receipt = ", with a receipt, because this write is a retry and must apply only once" * (new.receipts > receipts)
     return "store", f"{new.values[0] if new.values else 'a tombstone'} under {key}{hint}{source}{receipt}"
+
+
+def _needed(action: Action, count: int, setup: Setup) -> str:
+    """Name the nodes that a failed request needed. Even in a sloppy bucket, only R owners can prove a key absent."""
+    if setup.strict or setup.bucket == "linearizable" or (action.kind == "delete" and count == setup.r):
+        return counted(count, "owner")
+    return f"{counted(count, 'owner')}, or fallbacks with a value" if action.kind == "get" else counted(count, "node")
+
+
+def _has_unnoticed_fault(frame: Frame) -> bool:
+    """Return True if a running node considers another alive, although that one is not running or their link is cut."""
+    return any(
+        frame.processes[other] != "running" or (*sorted((node, other)), None) in frame.links
+        for node, opinions in frame.members.items()
+        for other, state in opinions.items()
+        if state == "alive" and frame.processes[node] == "running"
+    )
 
 
 def _ending(subjects: list[str]) -> str:

@@ -12,10 +12,11 @@ from zdynamo.playground import narration
 from zdynamo.playground.export import export_test
 from zdynamo.playground.frames import LABELS, Flight, Frame, copies_of, flight_of, frame_of
 from zdynamo.playground.narration import Sentence, Tone
-from zdynamo.playground.player import BUCKET, Player, Request
+from zdynamo.playground.player import BUCKET, DEADLINE_MS, Player, Request
 from zdynamo.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, Run, Setup
 
 QUIET_MS = 100  # While no drawn message travels, the cluster is inspected at this interval.
+OVERTIME_MS = 2 * DEADLINE_MS  # A run may exceed its limit by this much, so that its last requests end.
 AWAITED = {"write", "write + hint", "read repair", "accept"}  # A run ends after these have arrived.
 CLIENT_WRITES = {"put", "delete", "update"}
 
@@ -32,7 +33,7 @@ class Step(Struct):
 
 
 class Recording(Struct):
-    """All that the page needs to play a run. `run.end_ms` is the time of the last step."""
+    """All that the page needs to play a run. `run.end_ms` is the time of the last step, within the limit."""
 
     run: Run
     time_ms_max: int
@@ -57,6 +58,7 @@ class Recorder:
         self._commit_count = 0  # That of the cluster when the copies of the frame were read.
         self._actions: tuple[Action, ...] = ()
         self._pending: list[Request] = []
+        self._sent_in: dict[str, Frame] = {}  # The frame in which each request began, by its name.
         self._attempted: set[str] = set()  # The names of the writes that the client has sent.
         self._travelling: list[Flight] = []
         self._described: set[tuple[str, str]] = set()  # The senders and labels of messages since the last action.
@@ -84,14 +86,14 @@ class Recorder:
         """Play a run, wait for its requests to end, and return its recording. Raises: InvalidRun."""
         player = self._player
         self.play(run)
-        while player.time_ms < TIME_MS_MAX and self._is_busy():
+        while player.time_ms < TIME_MS_MAX + OVERTIME_MS and self._is_busy():
             self._advance()
         self._observe([], [])
         steps = list(self.steps)
         if waited_ms := player.time_ms - steps[-1].at_ms:
             steps.append(self._step_of(Sentence(f"Nothing changes for {waited_ms:,} ms.")))
         partitions = {key: player.sim.partition(key, bucket=BUCKET) for key in player.keys}
-        ended, test = replace(run, end_ms=player.time_ms), export_test(player)
+        ended, test = replace(run, end_ms=min(player.time_ms, TIME_MS_MAX)), export_test(player)
         return Recording(ended, TIME_MS_MAX, partitions, steps, list(self.frames), list(self.flights), test)
 
     def _is_busy(self) -> bool:
@@ -104,6 +106,7 @@ class Recorder:
         self._described.clear()
         if action.kind in REQUESTS:
             self._pending.append(self._player.requests[-1])
+            self._sent_in[self._pending[-1].name] = self._frame
             self._add([narration.describe_request(self._pending[-1])])
         else:
             self._frame = self._inspect()
@@ -153,7 +156,10 @@ class Recorder:
         )
         self._described.update((flight.sender, flight.label) for flight in sent)
         ended = [request for request in self._pending if request.future.done()]
-        self._add(narration.describe_outcome(request, player.time_ms, player.setup) for request in ended)
+        self._add(
+            narration.describe_outcome(request, player.time_ms, player.setup, self._sent_in[request.name], after)
+            for request in ended
+        )
         self._pending = [request for request in self._pending if not request.future.done()]
 
     def _refine_labels(self, sent: list[Flight], arrived: list[Flight]) -> None:

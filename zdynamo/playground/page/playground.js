@@ -1,7 +1,9 @@
 // The playground's controls. Each changes the run, has the server replay it, and stores it in the URL.
 
 import { byId, html, setText } from "./page/dom.js";
+import { addEntry, currentFragment, decodeRun, fragmentOf } from "./links.js";
 import { Playback } from "./playback.js";
+import { linksOf } from "./stage.js";
 import { View, offer } from "./view.js";
 
 const FREE_PLAY = {
@@ -14,10 +16,11 @@ const WRITES = { counter: ["add"], set: ["add", "remove"] };  // By kind of buck
 const WAIT_MS = 1_000;
 
 const [requestForm, setupForm] = ["request", "setup"].map(name => byId(`${name}-form`));
-const view = new View(index => playback.stopAt(index), action => act([action]));
+const view = new View(index => playback.stopAt(index), action => act(() => [action]));
 const playback = new Playback(view, showControls);
 let presets = new Map();
 let recording = null;
+let shown = { fragment: "", preset: "" };  // The link to the recording, and the experiment that the page names.
 let lesson = "";  // Empty once the run differs from its preset.
 let queue = Promise.resolve();
 
@@ -25,8 +28,11 @@ let queue = Promise.resolve();
 function change(task) {
   byId("main").ariaBusy = "true";
   const mine = queue = queue.then(task).then(() => showError(""), error => showError(error.message)).then(() => {
+    if (queue !== mine) return;  // The controls show a later change.
     if (recording) showSetup(recording.run.setup);
-    if (queue === mine) byId("main").ariaBusy = "false";
+    byId("preset").value = shown.preset;
+    byId("undo").ariaDisabled = !history.state?.canUndo;
+    byId("main").ariaBusy = "false";
   });
 }
 
@@ -51,77 +57,88 @@ async function replay(body, newLesson = "") {
   playback.load(recording.steps);
 }
 
-/** Replay a run of the reader's own. */
-async function edit(run) {
+/** Describe the shown run for the history. A run that is playing counts as finished. */
+const currentEntry = () => ({ ...shown, step: playback.isPlaying ? Infinity : playback.index });
+
+/** Replay a run of the reader's own. The page names an experiment only if the run continues that `preset`. */
+async function edit(run, preset = "") {
+  const previous = currentEntry();
   await replay(JSON.stringify(run));
-  const bytes = new TextEncoder().encode(JSON.stringify(recording.run));
-  const encoded = btoa(String.fromCharCode(...bytes)).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
-  history.replaceState(null, "", `#run=${encoded}`);
-  for (const button of byId("variants").children) button.ariaPressed = "false";
+  shown = { fragment: fragmentOf(recording.run), preset };
+  addEntry(previous, shown);
+  showExperiment(preset);
 }
 
-function decodeRun(encoded) {
-  try {
-    return Uint8Array.from(atob(encoded.replaceAll("-", "+").replaceAll("_", "/")), character => character.charCodeAt(0));
-  } catch {
-    throw new Error("this link is damaged: copy the whole link again");
-  }
-}
-
-/** Open `#preset=NAME&variant=NUMBER`, `#run=ENCODED` or an empty run. */
-async function openLink() {
-  const link = new URLSearchParams(location.hash.slice(1)), name = link.get("preset") ?? "";
-  const preset = name ? presets.get(name) : FREE_PLAY, variant = preset?.variants[(link.get("variant") ?? 1) - 1];
+/** Open `preset=NAME&variant=NUMBER`, `run=ENCODED` or an empty run. The argument is an entry of the history. */
+async function open({ fragment, preset: continued = "", step = 0 }) {
+  const link = new URLSearchParams(fragment), name = link.get("preset") ?? "";
+  const variants = presets.get(name)?.variants ?? [], index = (link.get("variant") ?? 1) - 1, variant = variants[index];
   if (name && !variant) throw new Error("this link names an unknown experiment: choose one from the list");
-  const next = preset.variants[preset.variants.indexOf(variant) + 1];
+  const next = variants[index + 1];
   if (variant) await replay(JSON.stringify(variant.run), variant.lesson + (next ? ` Next, compare "${next.label}".` : ""));
   else await replay(link.has("run") ? decodeRun(link.get("run")) : "{}");
-  showExperiment(name, preset, variant);
-  playback.stopAt(0);
+  shown = { fragment, preset: name || continued };
+  showExperiment(shown.preset, variant);
+  playback.stopAt(step);
 }
 
-function showExperiment(name, preset, variant) {
-  const hadFocus = byId("variants").contains(document.activeElement);
-  byId("preset").value = name;
+const openUrl = () => open({ ...history.state, fragment: currentFragment() });
+
+function showExperiment(name, variant = null) {
+  const preset = presets.get(name) ?? FREE_PLAY, hadFocus = byId("variants").contains(document.activeElement);
   byId("main").dataset.preset = name;
   setText(byId("title"), preset.title);
   setText(byId("introduction"), preset.introduction);
   byId("variants").replaceChildren(...preset.variants.map((each, index) => html("button", {
     "aria-pressed": String(each === variant), onclick: () => go(`preset=${name}&variant=${index + 1}`),
   }, each.label)));
-  if (hadFocus) byId("variants").querySelector("[aria-pressed=true]")?.focus();
+  if (hadFocus) (byId("variants").querySelector("[aria-pressed=true]") ?? byId("play")).focus();
 }
 
 function go(fragment) {
-  history.pushState(null, "", `#${fragment}`);
-  change(openLink);
+  change(async () => {
+    const previous = currentEntry();
+    await open({ fragment });
+    addEntry(previous, shown);
+  });
 }
 
-/** Continue the run from the current step with some actions, until at least `waitMs` later. */
-function act(actions, waitMs = 0) {
+/** Continue the run from the current step until at least `waitMs` later. `actionsIn` returns the actions for a frame. */
+function act(actionsIn, waitMs = 0) {
   change(async () => {
-    const { run, steps } = recording, current = steps[playback.index];
+    const { run, steps, frames } = recording, current = steps[playback.index];
     // If the last action is still playing, the new one follows its effects instead of racing them.
-    const { at_ms: atMs, actions: kept } = playback.isPlaying && current.actions === run.actions.length ? steps.at(-1) : current;
+    const { at_ms: atMs, actions: kept, frame } = playback.isPlaying && current.actions === run.actions.length ? steps.at(-1) : current;
+    const added = actionsIn(frames[frame]).map(action => ({ ...action, at_ms: atMs }));
+    const edited = edit(
+      { setup: run.setup, actions: [...run.actions.slice(0, kept), ...added], end_ms: atMs + waitMs },
+      kept === run.actions.length ? shown.preset : "");
     playback.stop();
-    const added = actions.map(action => ({ ...action, at_ms: atMs }));
-    await edit({ setup: run.setup, actions: [...run.actions.slice(0, kept), ...added], end_ms: atMs + waitMs });
+    await edited;
     playback.play(recording.steps.findIndex(step => added.length ? step.actions > kept : step.at_ms > atMs));
   });
 }
 
+/** Divide the nodes into exactly the chosen sides, which may need the repair of earlier cuts. */
+function split() {
+  const side = byId("sides").value.split(" | ")[0].split(" ");
+  const isCutWithinSide = ({ one, other, fault }) => fault === "cut" && side.includes(one) === side.includes(other);
+  act(frame => [...linksOf(frame).some(isCutWithinSide) ? [{ kind: "heal" }] : [], { kind: "split", side }]);
+}
+
 function changeSetup() {
-  const { run } = recording, form = new FormData(setupForm), enabled = form.getAll("mechanism");
+  const form = new FormData(setupForm), enabled = form.getAll("mechanism");
   const nodes = Number(form.get("nodes")), n = Math.min(form.get("n"), nodes), bucket = form.get("bucket");
   const without = [...setupForm.elements.mechanism].map(box => box.value).filter(name => !enabled.includes(name));
   const setup = {
     seed: Number(form.get("seed")), nodes, n, r: Math.min(form.get("r"), n), w: Math.min(form.get("w"), n),
     bucket, strict: !form.has("sloppy"), without, failover: form.has("failover"),
   };
-  // The actions cannot be repeated with other nodes or another data type.
-  const isCompatible = nodes === run.setup.nodes && WRITES[bucket] === WRITES[run.setup.bucket];
   change(async () => {
-    await edit(isCompatible ? { ...recording.run, setup } : { setup });
+    const { run } = recording;
+    // The actions cannot be repeated with other nodes or another data type.
+    const isCompatible = nodes === run.setup.nodes && WRITES[bucket] === WRITES[run.setup.bucket];
+    await edit(isCompatible ? { ...run, setup } : { setup });
     playback.stopAt(0);
   });
 }
@@ -136,8 +153,12 @@ function showSetup(setup) {
   fields.failover.checked = setup.failover;
   requestForm.elements.node.closest("label").hidden = setup.failover;
   for (const box of fields.mechanism) box.checked = !setup.without.includes(box.value);
-  const kinds = [...WRITES[setup.bucket] ?? ["put"], "get", "delete"];
-  for (const button of requestForm.querySelectorAll("button")) button.hidden = button.disabled = !kinds.includes(button.value);
+  // Enter presses the form's first button, so that one is always the bucket's main write.
+  const writes = WRITES[setup.bucket] ?? ["put"], { write, remove, value } = requestForm.elements;
+  write.value = writes[0];
+  setText(write, writes[0] === "put" ? "Put" : "Add");
+  remove.hidden = !writes.includes("remove");
+  if (setup.bucket === "counter" && value.value === value.defaultValue) value.value = "1";
 }
 
 /** List the ways to divide the nodes in two, as in "a b | c d e", with the most even first. */
@@ -153,26 +174,27 @@ function showControls() {
   const names = Object.keys(recording.frames[recording.steps[playback.index].frame].processes);
   offer(requestForm.elements.node, names);
   offer(byId("sides"), splitsOf(names));
-  byId("split").disabled = names.length < 2;
+  byId("split").ariaDisabled = names.length < 2;
   setText(byId("lesson"), playback.isAtEnd ? lesson : "");
 }
 
 requestForm.addEventListener("submit", event => {
   event.preventDefault();
-  act([{ kind: event.submitter.value, ...Object.fromEntries(new FormData(requestForm)) }]);
+  const request = { kind: event.submitter.value, ...Object.fromEntries(new FormData(requestForm)) };
+  act(() => [request]);
 });
 setupForm.addEventListener("change", () => setupForm.reportValidity() && changeSetup());
 setupForm.addEventListener("submit", event => event.preventDefault());
-for (const kind of ["heal", "join", "purge"]) byId(kind).addEventListener("click", () => act([{ kind }]));
-byId("split").addEventListener("click", () => act([{ kind: "split", side: byId("sides").value.split(" | ")[0].split(" ") }]));
-byId("wait").addEventListener("click", () => act([], WAIT_MS));
+for (const kind of ["heal", "join", "purge"]) byId(kind).addEventListener("click", () => act(() => [{ kind }]));
+byId("split").addEventListener("click", ({ target }) => target.ariaDisabled === "true" || split());
+byId("wait").addEventListener("click", () => act(() => [], WAIT_MS));
 byId("preset").addEventListener("change", ({ target }) => go(target.value && `preset=${target.value}`));
+byId("undo").addEventListener("click", () => history.state?.canUndo && history.back());
 byId("reset").addEventListener("click", () => change(async () => {
   await edit({ setup: recording.run.setup });
-  showExperiment("", FREE_PLAY);
   playback.stopAt(0);
 }));
-byId("share").addEventListener("click", ({ target }) => navigator.clipboard.writeText(location.href).then(() => {
+byId("share").addEventListener("click", ({ target }) => navigator.clipboard.writeText(new URL(`#${shown.fragment}`, location).href).then(() => {
   setText(target, "Copied");
   target.addEventListener("blur", () => setText(target, "Copy link"), { once: true });
 }, () => showError("the browser refused to copy: copy the link from the address bar")));
@@ -181,14 +203,14 @@ byId("export").addEventListener("click", () => {
   html("a", { href, download: "test_playground_run.py" }).click();
   URL.revokeObjectURL(href);
 });
-window.addEventListener("hashchange", () => change(openLink));
+window.addEventListener("popstate", () => change(openUrl));
 
 change(async () => {
   presets = new Map(Object.entries(await fetchJson("presets")));
   byId("preset").append(...[...presets].map(([value, { title }], index) => html("option", { value }, `${index + 1}. ${title}`)));
-  await openLink().catch(async error => {  // An invalid link leaves an empty run under its message.
+  await openUrl().catch(async error => {  // An invalid link leaves an empty run under its message.
     history.replaceState(null, "", "#");
-    await openLink();
+    await openUrl();
     throw error;
   });
 });

@@ -3,7 +3,7 @@
 import { svg } from "./page/dom.js";
 
 const RADIUS = 24;
-const CAPTION_MAX = 18;  // Characters. The table shows whole values.
+const CAPTION_WIDTH_MAX = 150;  // The table shows whole values.
 
 /** List every link of a frame. Its `fault` is "cut", "slow" or empty. */
 export function linksOf(frame) {
@@ -46,6 +46,7 @@ export class Stage {
       : clients.map(name => this.#client(this.#clientPlace(name), this.#places.get(name)));
     this.#scene.replaceChildren(...links, ...boxes,
       ...names.map(name => this.#node(name, frame.processes[name], copies[name], colours.get(name))));
+    this.#scene.querySelectorAll(".node .caption").forEach(shorten);
   }
 
   /** Draw the messages that are in flight at a time, which may be fractional. */
@@ -76,14 +77,15 @@ export class Stage {
     return svg("g", { class: `node ${process}`, transform: translate(place), "data-node": name },
       svg("circle", { r: RADIUS, stroke: colour }), svg("text", { class: "name" }, name),
       ...captions.filter(([, text]) => text).map(([kind, text], line) =>
-        svg("text", { y: side * (RADIUS + 14 + 17 * line), class: `caption ${kind}` }, shorten(text))));
+        svg("text", { y: side * (RADIUS + 14 + 17 * line), class: `caption ${kind}` }, text)));
   }
 
   #clientPlace(name) {
     if (this.#sharedClient) return this.#sharedClient;
     const { x, y } = this.#places.get(name);
     const outwards = x < -1 ? -1 : 1, isAtEdge = Math.abs(x) > 150;
-    return { x: outwards * Math.min(Math.abs(x) + 150, 246), y: y + (!isAtEdge ? 0 : y < -1 ? 105 : -105) };
+    const spread = this.#places.size === 6 ? 1.45 : 1;  // Makes space for the clients of the nodes at the edges.
+    return { x: outwards * Math.min(Math.abs(x) + 150, 246), y: isAtEdge ? y + (y < -1 ? 105 : -105) : y * spread };
   }
 
   #client(place, node = place) {
@@ -113,4 +115,12 @@ export class Stage {
 
 const between = (from, to, share) => ({ x: from.x + (to.x - from.x) * share, y: from.y + (to.y - from.y) * share });
 const translate = ({ x, y }) => `translate(${x} ${y})`;
-const shorten = text => [...text].length > CAPTION_MAX ? `${[...text].slice(0, CAPTION_MAX - 1).join("")}…` : text;
+
+/** Cut a drawn caption until it fits. Its width depends on the characters, and on the font size of the screen. */
+function shorten(caption) {
+  const characters = [...caption.textContent];
+  for (let width; (width = caption.getComputedTextLength()) > CAPTION_WIDTH_MAX;) {
+    characters.length = Math.floor(characters.length * CAPTION_WIDTH_MAX / width);
+    caption.textContent = `${characters.join("")}…`;
+  }
+}

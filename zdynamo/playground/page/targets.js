@@ -52,6 +52,8 @@ export class Targets {
   }
 
   #arrange(places) {
+    const hadFocus = id => this.#buttons.get(id) === document.activeElement;
+    const focused = this.#menu.contains(document.activeElement) ? this.#chosen : [...this.#buttons.keys()].find(hadFocus);
     this.#menu.togglePopover(false);
     this.#buttons.clear();
     for (const name of Object.keys(this.#frame.processes)) {
@@ -64,6 +66,7 @@ export class Targets {
       this.#buttons.set(one + other, button("rect", bandBetween(places.get(one), places.get(other)), press));
     }
     this.#layer.replaceChildren(...this.#buttons.values());
+    if (focused) (this.#buttons.get(focused) ?? this.#layer.firstChild).focus();
   }
 
   #showItems() {
