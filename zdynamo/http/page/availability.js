@@ -43,7 +43,8 @@ export class Availability {
     // Another node may reach a suspect, and a snapshot does not say which partitions a node is recovering.
     const fail = this.#recovering.length || states.some(state => state !== "down") ? "can fail" : "fail";
     const verdict = failing => !failing ? "work for all keys"
-      : failing === total ? `${fail} for all keys` : `work in ${count(total - failing)} of ${plural(total, "partition")}, and ${fail} in the others`;
+      : failing === total ? `${fail} for all keys`
+      : `work in ${count(total - failing)} of ${plural(total, "partition")}, and ${fail} in the others`;
     const verdicts = unread === unwritten ? `reads and writes ${verdict(unread)}.`
       : `reads ${verdict(unread)}. Puts ${verdict(unwritten)}. Deletes and updates need both quorums.`;
     const sentences = [

@@ -130,7 +130,8 @@ export class Ring {
     const groups = zones.map(zone => html("div.zone", { role: "group", "aria-label": zone ? `zone ${zone}` : "nodes" },
       zones.length > 1 || zone ? html("span.zone-name", {}, zone ? `zone ${zone}` : "no zone") : null,
       ...this.#snapshot.nodes.filter(node => node.zone === zone).map(node => this.#chip(node))));
-    groups.push(...rims.map(kind => html("span.chip.rim", {}, html(`span.swatch.${kind}`, { "aria-hidden": "true" }), `Rim: ${RIMS[kind]}`)));
+    groups.push(...rims.map(kind =>
+      html("span.chip.rim", {}, html(`span.swatch.${kind}`, { "aria-hidden": "true" }), `Rim: ${RIMS[kind]}`)));
     const key = groups.map(group => group.textContent).join();
     if (this.#legend.dataset.key === key) return;  // The legend is unchanged.
     this.#legend.dataset.key = key;
