@@ -20,8 +20,9 @@ export class Playback {
     byId("position").addEventListener("input", ({ target }) => this.stopAt(Number(target.value)));
     byId("play").addEventListener("click", () => this.isPlaying ? this.stopAt(this.index) : this.play(this.isAtEnd ? 0 : this.index));
     document.addEventListener("keydown", event => {
-      // A list keeps the focus after a choice, and would take these keys for another choice. It still has Up and Down.
-      const isTaken = event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey || event.target.matches("input:not([type=checkbox])");
+      // These keys also step while a list has the focus, which it keeps after a choice. Up and Down still change the choice.
+      const isTyping = event.target.matches("input:not([type=checkbox])");
+      const isTaken = isTyping || event.defaultPrevented || event.altKey || event.ctrlKey || event.metaKey;
       if (isTaken || !Object.hasOwn(keys, event.key)) return;
       event.preventDefault();
       this.stopAt(keys[event.key]());
