@@ -207,7 +207,7 @@ def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:
 def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
     assert PAGE.read_text().count("```python") == len(files)
-    del files["test_django"]  # The next test runs it.
+    del files["test_django"], files["test_tickets"]  # Other tests run them.
     pytester.makepyfile(**files)
     tests = sum(text.count("def test_") for text in files.values())
     seeds = 10 - 1  # One example runs with ten seeds.
@@ -220,12 +220,65 @@ def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
 @pytest.mark.slow
 def test_the_django_example_passes_under_pytest_django(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
-    settings = "SECRET_KEY = 'test'\nINSTALLED_APPS = ['django.contrib.auth', 'django.contrib.contenttypes']"
+    settings = """
+SECRET_KEY = "test"
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes"]
+SESSION_ENGINE = "zdynamo.web.django"
+CACHES = {"default": {"BACKEND": "zdynamo.web.django.Cache"}}
+"""
     pytester.makepyfile(test_first=files["test_django"], test_second=files["test_django"], site_settings=settings)
 
     result = pytester.runpytest_subprocess("-p", "pytest_django.plugin", "--ds=site_settings")
 
     result.assert_outcomes(passed=2)
+
+
+@pytest.mark.slow
+def test_the_fastapi_example_fails_only_for_the_naive_checkout(pytester: pytest.Pytester) -> None:
+    files = dict(FILE.findall(PAGE.read_text()))
+    purchases = (PAGE.parent.parent / "examples" / "purchases.py").read_text()
+    pytester.makepyfile(tickets=files["tickets"], test_tickets=files["test_tickets"], purchases=purchases)
+
+    result = pytester.runpytest_subprocess("--runxfail")
+
+    result.assert_outcomes(passed=1, failed=1)
+    result.stdout.fnmatch_lines(["E*assert 98 == (100 - 1)", "FAILED*ticket[[]naive]*"])
+
+
+@pytest.mark.slow
+def test_applications_that_create_clients_on_import_reach_the_cluster_of_each_test(pytester: pytest.Pytester) -> None:
+    pytester.makeconftest('import os\nos.environ["ZDYNAMO_NODES"] = "inproc://a-client"')
+    pytester.makepyfile("""
+import fastapi.testclient, flask, pytest
+from zdynamo import AsyncClient, Client
+from zdynamo.web.flask import SessionInterface
+
+pytestmark = pytest.mark.zdynamo(buckets={"exact": {"consistency": "linearizable"}})
+db, async_db = Client().bucket("exact"), AsyncClient().bucket("exact")
+flask_app, fastapi_app = flask.Flask("site"), fastapi.FastAPI()
+flask_app.session_interface = SessionInterface(flask_app, bucket="exact")
+
+@flask_app.post("/")
+def flask_view():
+    flask.session["visits"] = flask.session.get("visits", 0) + 1
+    return f"{db.increment('views')} {flask.session['visits']}"
+
+@fastapi_app.post("/")
+async def fastapi_view():
+    return await async_db.increment("views")
+
+@pytest.mark.parametrize("run", range(2))
+def test_it(zdynamo_cluster, run):
+    flask_browser, fastapi_browser = flask_app.test_client(), fastapi.testclient.TestClient(fastapi_app)
+    assert flask_browser.post("/").text == "1 1"
+    zdynamo_cluster.lose_response()
+    assert flask_browser.post("/").status_code == 500
+    assert fastapi_browser.post("/").json() == 3
+    zdynamo_cluster.skip_time(40 * 86_400_000)
+    assert flask_browser.post("/").text == "4 1"
+""")
+
+    pytester.runpytest_subprocess().assert_outcomes(passed=2)
 
 
 @pytest.mark.slow
