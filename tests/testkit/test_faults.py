@@ -182,6 +182,18 @@ def test_a_restarted_or_new_node_has_the_skipped_time(zdynamo_cluster):
     assert not db.get("k", r=3)
 
 
+def test_old_and_new_clients_write_after_a_skip_while_a_node_is_paused(zdynamo_cluster):
+    old = zdynamo_cluster.client()
+    old.get("k")
+    zdynamo_cluster.pause("a")
+
+    zdynamo_cluster.skip_time(DAY_MS)
+
+    for db, key in itertools.product([old, zdynamo_cluster.client()], "uvwxyz"):
+        db.increment(key, bucket="exact")
+    assert [old.get(key, bucket="exact").value for key in "uvwxyz"] == [2] * 6
+
+
 def test_a_skip_affects_no_other_cluster(zdynamo_cluster, zdynamo_cluster_factory):
     with zdynamo_cluster_factory(nodes=1, buckets=BUCKETS) as other:
         db = other.client().bucket("exact")

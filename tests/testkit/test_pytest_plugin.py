@@ -303,7 +303,7 @@ def test_that_leaves_faults(cluster, db):
     assert 0
 
 def test_the_next(cluster, db):
-    cluster.wait_until_ready(within_s=0)
+    assert "down" not in [member.state for member in db.members()]
     db.put("k", "v", w=3)
 """
 

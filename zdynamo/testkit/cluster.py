@@ -28,7 +28,7 @@ from zdynamo.system import monotonic
 from zdynamo.system.backlog import AFTER_MS
 from zdynamo.system.processes import raise_file_limit
 from zdynamo.testkit.disk import MemoryDisk
-from zdynamo.testkit.faults import NodeClock, check_skip, filter_input, links_between
+from zdynamo.testkit.faults import NodeClock, advance_client, check_skip, filter_input, links_between
 from zdynamo.testkit.lost_responses import LostResponses
 from zdynamo.testkit.probes import change_member, missing, states, topology_of
 from zdynamo.testkit.shape import NODES_MAX, Shape
@@ -197,16 +197,15 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
     def skip_time(self, ms: Duration) -> None:
         """Advance the clocks of all nodes and locks by `ms` without waiting, so that values and leases expire."""
         ms = check_skip(ms)
+        embedded.skipped_ms.update({address: ms for _, address in self._registered()})
         # For `AFTER_MS` after a long gap, a node refuses requests as late. Short final steps skip that period too.
         short_ms = min(ms // 3, AFTER_MS * 6 // 10)
-        for (_, address), cluster in list(embedded.clusters.items()):
-            embedded.skipped_ms[address] += ms * (cluster is self)
         for step_ms in (ms - 2 * short_ms, short_ms, short_ms):
             self._skipped_ms += step_ms
             for name in self._unpaused():
                 topology_of(self.context, self.address(name))  # Waits until the node has read its clock.
-        for driver in self._adopted():  # A client dates writes and bulk deletions by the nodes' time.
-            driver._core._discovery.clock_offset_ms += ms
+        for driver in self._adopted():
+            advance_client(driver, ms)
 
     def start(self, name: str, *, empty: bool = False) -> None:
         """Restart a stopped node without waiting for it to be ready. If `empty` is True, erase its data first."""
@@ -305,6 +304,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
     def _adopt(self, client: BaseClient, driver: Driver) -> None:
         """Register a client's new driver. If the client has no `context`, it is disconnected with the cluster."""
         self._lost_responses.intercept(driver)
+        advance_client(driver, self._skipped_ms)
         with self._drivers_lock:
             self._drivers[driver] = None if client._context else ref(client)
 
@@ -312,9 +312,12 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         with self._drivers_lock:
             return dict(self._drivers)
 
+    def _registered(self) -> list[tuple[int, str]]:
+        return [key for key, cluster in list(embedded.clusters.items()) if cluster is self]
+
     def _release_addresses(self) -> None:
         """Free the addresses, and disconnect clients so that their next call finds the next cluster there."""
-        for key in [key for key, cluster in list(embedded.clusters.items()) if cluster is self]:
+        for key in self._registered():
             del embedded.clusters[key]
         for driver, weak_client in self._adopted().items():
             if weak_client:

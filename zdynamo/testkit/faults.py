@@ -1,10 +1,11 @@
-"""Network partitions, pauses and skipped time. Only the nodes of a test cluster run this code."""
+"""Network partitions, pauses and skipped time. Only a test cluster applies them to its nodes and clients."""
 
 import itertools
 import threading
 from collections.abc import Callable, Collection, Iterable
 
 from zdynamo.client.api.validation import Duration, check_duration
+from zdynamo.client.engine.driver import Driver
 from zdynamo.core.events import Now
 from zdynamo.core.membership.events import MembershipEvent, SeedResponded
 from zdynamo.core.turn import Incoming
@@ -63,6 +64,12 @@ def links_between(sides: Iterable[Iterable[str]], names: Collection[str]) -> set
     if named != sorted(names):
         raise ValueError(f"the sides contain {', '.join(named)}: name each of {', '.join(names)} once")
     return {link for side, beyond in itertools.combinations(groups, 2) for link in between(side, beyond)}
+
+
+def advance_client(driver: Driver, ms: int) -> None:
+    """Advance a client's estimates of the nodes' time, by which it dates writes and bulk deletions."""
+    driver._core._discovery.clock_offset_ms += ms
+    driver._core._attempts._clock_offset_ms += ms
 
 
 def check_skip(ms: Duration) -> int:
