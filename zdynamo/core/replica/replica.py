@@ -39,6 +39,7 @@ from zdynamo.core.records.register import (
     stamp_of,
 )
 from zdynamo.core.recovery_causes import RecoveryCause
+from zdynamo.core.replica.decoded import DecodedRecords
 from zdynamo.core.replica.hints import Hints
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
 from zdynamo.core.replica.partitions import Partition, Partitions
@@ -121,6 +122,7 @@ class Replica:
         self.latest_write = self._saved_write = int.from_bytes(store.get(LATEST_WRITE_KEY) or b"")
         self._started_at_ms = clock.monotonic_ms
         self._renewed_at_ms: dict[bytes, int] = {}  # When each stored lease arrived, if this process received it.
+        self._decoded = DecodedRecords()
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.is_relocating = False  # Set by `Relocation` to postpone reaping rounds while records may be misplaced.
         self.observer: Observer | None = None  # Set only while a watch is subscribed.
@@ -148,7 +150,7 @@ class Replica:
         if stored is None:
             return NO_COPY
         encoded = stored[BIRTH_BYTES:]
-        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES]), decode_stored(encoded), encoded)
+        return StoredRecord(int.from_bytes(stored[:BIRTH_BYTES]), self._decoded.decode(key, encoded), encoded)
 
     def fetch(self, key: bytes) -> bytes:
         """Return the encoded record, or b"" if there is none."""
@@ -280,7 +282,9 @@ class Replica:
         if 0 in (old_ms, new_ms):
             return self.stage(key, birth, record, local), None
         time = max([sibling.time for sibling in record.siblings])
-        return self._stage_successor(key, birth, record, local, time, old_ms or 0, new_ms or 0)
+        encoded, succession = self._stage_successor(key, birth, record, local, time, old_ms or 0, new_ms or 0)
+        self._decoded.add(key, encoded, record)
+        return encoded, succession
 
     def _stage_successor(
         self, key: bytes, birth: int, record: Record, local: StoredRecord, time: int, old_ms: int, new_ms: int
