@@ -1,4 +1,8 @@
-"""The time and the placement with which a node processes its current event."""
+"""The time and the placement with which a node processes its current event.
+
+Components read both from here, so that a method takes only its subject. As arguments, they would only be passed on by
+about half of the functions. The cost is that a signature does not show a dependency on time.
+"""
 
 from collections.abc import Callable
 from typing import NoReturn, cast

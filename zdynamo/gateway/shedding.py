@@ -6,7 +6,9 @@ After a refusal, each turn starts requests only for a short time, and refuses th
 
 Flow control also admits as much work as fits the gateway's timeout. Callers with a shorter timeout *abandon* that work:
 they disconnect and send it again. If that keeps happening to most of the work, and the abandoned work of several
-connections piles up, the operations in progress are limited. Retries need new connections, so older ones are exempt.
+connections piles up, the operations in progress are limited. Retries need new connections, so older ones are exempt. So
+are small requests, started pipelines, `PING`, health checks, and HTTP locks and watches. If the gateway is late in
+accepting connections, it closes the waiting ones unread.
 """
 
 import asyncio

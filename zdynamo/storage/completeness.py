@@ -6,7 +6,8 @@ tables, plus the number of writes in the logs, must therefore equal the latest n
 
 A store that reaches the last fsynced write is complete. Any further loss is a power cut, whatever the boot ID, because
 a volume can also drop unsynced writes while its machine keeps running. Such a loss can leave the logs *torn*, with
-entries after a hole. Only the writes before the hole are then replayed.
+entries after a hole. Only the writes before the hole are then replayed. Expecting every commit while the boot ID is
+unchanged would let an outage of shared storage discard the votes of all nodes.
 """
 
 import re

@@ -1,4 +1,8 @@
-"""Open a RocksDB directory with bounded memory, without ever replacing a damaged store with an empty one."""
+"""Open a RocksDB directory with bounded memory, without ever replacing a damaged store with an empty one.
+
+Compactions run at a slightly lower CPU priority. At the normal one, they take half of a busy core. A much lower one
+would stall the writes, checkpoints and shutdowns that wait for them, and an unprivileged process cannot raise it again.
+"""
 
 import errno
 import os

@@ -6,7 +6,8 @@ counts as a gap, which makes the node treat the records as a stale copy.
 
 An error may be an outage of the device, and may hit all nodes at once. So a salvage first reads the store again, and
 on its own gives up only blocks whose checksums are wrong. For anything more, the other owners must be up. A node does
-not respond during its salvage, so no two owners can pass that test together.
+not respond during its salvage, so no two owners can pass that test together. A mere limit on the loss would need an
+operator for every lost table.
 
 The copy is built in `store.salvaging`, and becomes `store.salvaged` when it is durable. Two more renames put it in
 place. After a crash the salvage starts over, unless only the last rename is missing.

@@ -1,7 +1,9 @@
 """The rule that the client leaves no thread in the process from which uWSGI forks its workers.
 
 uWSGI imports the application and then forks, by default without notifying Python. If another thread holds or awaits the
-GIL at that moment, the worker waits for that thread indefinitely.
+GIL at that moment, the worker waits for that thread indefinitely. Calls therefore run on the caller's thread there.
+Only a lock's renewal and a watch start threads, because neither works without one. uWSGI's `post_fork_hook` would not
+help, because it runs after the worker has taken the GIL.
 """
 
 import logging

@@ -20,6 +20,10 @@ needs none either, because it would otherwise be retried until its deadline. Bec
 partition, the owners are followed by the nodes that have lost the fewest of them.
 
 Each decision is a `Link` to send the call to, or the time at which to decide again.
+
+A fixed timeout would be too long for a LAN or too short between sites, so hedges compare nodes. The cost is that a
+hedged put can become a sibling of another client's put. Rules 4 and 5 require more than a token, because many small
+clients together have too many tokens.
 """
 
 from collections.abc import Iterable, Sized

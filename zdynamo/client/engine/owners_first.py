@@ -4,7 +4,9 @@ During a network partition, fallbacks can complete a put on the side that has on
 majority of them, so it runs on the other side, and misses the put. Only a client can know that it reaches both sides.
 
 A call therefore starts with `owners_only`, unless the client has lost most of the key's owners. A node that would need
-a fallback then reports a missed quorum. The client asks the other owners, and only then allows fallbacks.
+a fallback then reports a missed quorum. The client asks the other owners, and only then allows fallbacks. These
+attempts need no retry budget, because only a missed quorum starts them. Each call starts afresh, so that one slow call
+does not weaken the following ones.
 """
 
 from typing import Any

@@ -2,7 +2,8 @@
 
 Writes maintain no index of buckets. A scan instead visits each bucket's key range in each partition, so it finds even a
 bucket with one key. It counts a bucket's records in whole partitions until the sample is large enough, and from then on
-skips the bucket with one seek per partition. Keys are hashed to partitions, so the sample is random.
+skips the bucket with one seek per partition. Keys are hashed to partitions, so the sample is random. An index would
+cost time in every write, and would need its own migration and repair.
 
 The partitions of a grouped bucket are no random sample, because one group may have most of its keys. Such a bucket is
 counted in every partition, but after its first large one only up to `GROUPED_RECORDS`. A partition's Merkle tree has

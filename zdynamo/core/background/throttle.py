@@ -5,7 +5,8 @@ is paid at least at its *floor*, so that no work starves another. Accounts in de
 
 After each short interval, the p99 client latency is compared with a baseline, measured while background work is idle or
 at its minimum rate. If the latency is clearly higher, the rate is halved; otherwise it is raised. High latency at the
-minimum rate has another cause and becomes the new baseline.
+minimum rate has another cause and becomes the new baseline. Pages shrink with the rate, so that clients wait less
+behind each.
 """
 
 RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.

@@ -5,6 +5,19 @@ coordinators. Each replica then reports the write that it stored first to the co
 
 An acknowledgement that reports a competitor does not count for a conditional write. Two write quorums share an owner,
 so at most one of the writes succeeds. A delete without a context replaces its competitors instead (`overwrite.py`).
+
+To see why, suppose that both writes have passed their check, so neither has seen the other. The shared owner has stored
+one of them first. If it coordinates the second write, its check fails. Otherwise it reports the first write or its
+successor, and does not count. The indirect paths keep this argument:
+
+- While a key moves, a write needs a quorum of both sets of owners, so two quorums still share an owner.
+- A retry that finds an earlier attempt succeeds only if that is the key's only version, and then needs W
+  acknowledgements without a competitor.
+- A write is not resent from a copy that has gained a competitor, which no replica would report.
+- A recovering owner may have lost the first write, so it counts only together with all other owners.
+
+A write that has lost is not withdrawn. That would be safe only if all other owners confirmed the winner, and during a
+failure one rarely can.
 """
 
 from zdynamo.core.records.record import Record, covers

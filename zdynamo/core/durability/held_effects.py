@@ -8,6 +8,8 @@ only its leader has begun, which is harmless because a repair uses the lowest ro
 A request to store a write does not wait for the coordinator's own copy, so that all disks sync concurrently. A power
 cut can leave an unacknowledged write on the replicas only, and its dot is never generated again (`records/dots.py`).
 The request does wait for an overdue fsync, so the response to the client need not.
+
+Fsyncs in the event loop would use less CPU time, but would make every read wait for the writes of other keys.
 """
 
 from collections import Counter, defaultdict

@@ -8,6 +8,8 @@ writes. `held_effects.py` withholds an effect until its number has finished. An 
 - A handoff or a reaping round *requires* it. All acknowledgements then wait.
 - Under the `interval` durability, the oldest unsynced commit is half a flush interval old. If the fsync takes longer
   than the other half, it is *overdue*, and all acknowledgements wait. A power failure thus loses at most one interval.
+
+A slow disk delays acknowledgements before it refuses writes, so that a brief stall of a shared volume causes no errors.
 """
 
 from collections import deque

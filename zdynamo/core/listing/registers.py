@@ -6,6 +6,9 @@ linearizable read, which also rewrites a register of an earlier term and commits
 has the proof, under "Linearizable listings".
 
 As in a direct read, the other voters normally respond with only a digest, and so need not decode their registers.
+
+Unlike a get, a listing does not end the term of a failed proposer, so an interrupted overwrite can still take effect
+afterwards.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,8 @@
-"""Schedules outgoing gossip: broadcast heartbeats and rumors, and pairwise table exchanges (paper 4.8.1)."""
+"""Schedules outgoing gossip: broadcast heartbeats and rumors, and pairwise table exchanges (paper 4.8.1).
+
+The member that removes another, or that leaves, sends its member table and layout to all members, which do not relay
+it. A member that has missed it sees another digest in a heartbeat, and requests the sender's table.
+"""
 
 from collections import deque
 

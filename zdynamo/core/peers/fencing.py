@@ -6,7 +6,8 @@ always safe.
 
 A node that may run on an old copy also *screens* its peers. It defers reads until the members have had the time to
 prove it stale. A sole owner decides layouts alone, so equal numbers do not show that a peer has the same layout. It
-therefore ignores a peer until a table has shown that.
+therefore ignores a peer until a table has shown that. It defers reads for at most a second, or every restart would
+depend on the members that are down.
 """
 
 from typing import NamedTuple, get_args

@@ -5,7 +5,9 @@ writers of the siblings. Omitting entries never loses a write, because a smaller
 omitted versions were superseded by those siblings, and a coordinator that lacks one of the siblings reads it before it
 writes (`coordinator/overwrite.py`). If that read misses it too, its predecessor remains until replicas are repaired.
 
-A context depends only on the record, so that ETags and watches can compare the contexts of different nodes.
+A context depends only on the record, so that ETags and watches can compare the contexts of different nodes. The context
+of a put includes only the versions that its client has seen. With the record's whole clock, the next put could erase an
+unseen sibling.
 """
 
 import sys

@@ -1,17 +1,20 @@
 """A Merkle tree for each partition, with which two owners cheaply find the keys on which they differ (paper 4.7).
 
 A tree has two levels: a row of leaves, and a root that is their hash. A leaf is the sum of its records' hashes, so a
-write updates the leaf without reading other records.
+write updates the leaf without reading other records. Further levels would cost round trips, and with XOR instead of a
+sum, equal changes would cancel.
 
 A record with only tombstones is excluded: it may be reaped at any time, and a reaping pass replicates it to all owners.
 An expired value is included until it is removed, as is a value hidden by a later tombstone in an `lww` bucket.
 Inclusion depends only on the record, so owners with different bucket tables have identical trees.
 
 A tree also keeps the *register digest*: the sum of the hashes of all registers, including tombstones, whose receipts a
-write must not miss. The proposer compares it (`linearizable/proposer.py`), and anti-entropy ignores it.
+write must not miss. The proposer compares it (`linearizable/proposer.py`), and anti-entropy ignores it. The root would
+not do, because it omits tombstones and changes with every ordinary write.
 
 A clean stop saves the trees for the next process. Otherwise an incremental scan builds them. A write to a key that was
-already scanned updates the tree, and any other write is included when the scan reaches it.
+already scanned updates the tree, and any other write is included when the scan reaches it. Storing the trees with each
+commit would add writes to every put.
 """
 
 import sys

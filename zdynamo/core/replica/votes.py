@@ -11,7 +11,9 @@ A salvaged store knows which registers it may have lost. It draws a new voter ID
 *gap* become incomplete, and they still count as complete for the keys outside their gaps.
 
 A voter *vouches* for a register if it has stored it before promising any later term. A register for which a majority
-vouches is committed. The order is not stored, so a voter knows it only for recent terms (`first_vouched_term`).
+vouches is committed. The order is not stored, so a voter knows it only for recent terms (`first_vouched_term`). They
+begin with its promise at its start, at its latest layout or at the end of its catch-up, whichever was last. If it then
+stores a register below its promise, it stops vouching for that term and all earlier ones.
 
 Every change is fsynced regardless of the durability setting, so a power cut does not affect voting.
 """

@@ -1,7 +1,8 @@
 """Starts a node's sweeps in groups, so that their passes share frames and fsyncs.
 
 A sweep is delayed to one of a few start times within a *window*. A quiet node has one start per window. A busy node has
-more, because clients would wait behind a large group.
+more, because clients would wait behind a large group. Without groups, each pass would cost every member two fsyncs,
+however few keys it has.
 """
 
 from collections.abc import Iterable

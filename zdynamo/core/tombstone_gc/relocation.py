@@ -5,7 +5,8 @@ grouped, or has ceased to be, it moves its *misplaced* records to their new part
 
 There are usually none, because the grouping changes only after every member has stopped serving the bucket and has
 found it empty. But a node can restart with an earlier layout and acknowledge writes before it reaches a peer, and a
-hint can reach its owners just after they have reported the bucket as empty.
+hint can reach its owners just after they have reported the bucket as empty. Refusing writes until a restarted node has
+reached a peer would be simpler, but would end the availability of W=1 in every bucket that might have become grouped.
 
 A move must not restore a deleted value. It therefore waits until the old records of a stale data directory have been
 discarded, and reaping, which cannot see a misplaced copy of a key, waits for the move.

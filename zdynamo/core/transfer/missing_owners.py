@@ -2,7 +2,8 @@
 
 Such an owner may have the only copy of the writes that the others had not fsynced, but its machine may never return.
 The others therefore serve without it after `WAIT_MS`, if they have every fsynced write. Its last writes are not lost:
-no reaping round advances while a member is down, so its copy is not stale when it returns, and is merged.
+no reaping round advances while a member is down, so its copy is not stale when it returns, and is merged. Without any
+wait, reads would be stale whenever machines boot at different speeds.
 
 A bucket with `pr` prefers an error to a stale read. While such a bucket exists, the recovery itself keeps waiting, and
 only the other buckets are served (`Replica.is_trusted`).

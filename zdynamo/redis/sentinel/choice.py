@@ -1,6 +1,8 @@
 """Chooses the gateway that clients should use, from the results of probes and without I/O.
 
 Time is counted in probe intervals instead of being read from a clock, so a pause of this process fails no gateway.
+
+The first healthy entry is chosen, but one that has failed must stay healthy for a while before it displaces another.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,8 @@
-"""Probes the entries of `redis.gateways` with PING, and decides when to announce the preferred gateway."""
+"""Probes the entries of `redis.gateways` with PING, and decides when to announce the preferred gateway.
+
+If only one entry is healthy, this process may have just been cut off, so it waits for its next isolation check before
+it announces a change.
+"""
 
 import asyncio
 import os

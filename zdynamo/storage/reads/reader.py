@@ -2,7 +2,8 @@
 
 The core reads one key at a time, but announces the keys of a batch first. Handing a read to another thread costs more
 than a cached read, so the announced keys are read concurrently only after the batch has lost time to slow reads. The
-store's thread waits for the other threads, so nothing is committed meanwhile.
+store's thread waits for the other threads, so nothing is committed meanwhile. Asynchronous reads would need a waiting
+state in every handler.
 """
 
 import contextlib

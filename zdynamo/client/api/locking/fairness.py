@@ -9,6 +9,9 @@ overtaken therefore writes its ticket to a second key, as a *reservation*, and o
 A lower ticket replaces a higher one, so every waiter eventually has the reservation.
 
 Reports and reservations are advisory. Mutual exclusion depends only on the lock's own key, and errors here are ignored.
+
+A shared queue would add requests to every acquisition, and pausing after a run of turns would delay uncontended locks.
+With a watch for each waiter, every release and renewal would cost a read by all of them.
 """
 
 import math

@@ -6,6 +6,9 @@ through relays, and `suspicion.py` decides when to mark it down or unreachable.
 
 In a large cluster, a live member that is not a neighbour is *dormant*: it has no timeouts and receives no pings. A
 *check* pings a dormant member until it responds or becomes suspect.
+
+Phi alone would be either slow or inaccurate under load, and pings alone are slow to find a stuck owner or a silent link
+in a large cluster. Lost connections and repeated timeouts therefore cause immediate suspicion.
 """
 
 from typing import Literal

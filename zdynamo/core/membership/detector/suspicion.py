@@ -2,7 +2,8 @@
 
 Relays ping the suspect. Each relay that fails without having been paused confirms the suspicion and shortens its
 timeout. If no relay responds, this node may be the isolated one, so the timeout is longest. If a relay reaches the
-suspect, only the path from this node has failed, and the suspect becomes unreachable instead of down.
+suspect, only the path from this node has failed, and the suspect becomes unreachable instead of down. Each node decides
+alone, because a quorum of accusers could not represent the failure of one link.
 """
 
 import math
