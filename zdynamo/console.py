@@ -9,6 +9,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from zdynamo.admin.json_values import json_text
@@ -103,6 +104,14 @@ def short_duration(duration_ms: int) -> str:
     if seconds < 86_400:
         return f"{seconds // 3_600} h {seconds % 3_600 // 60} min".removesuffix(" 0 min")
     return f"{seconds // 86_400} d {seconds % 86_400 // 3_600} h".removesuffix(" 0 h")
+
+
+def format_time(wall_ms: int) -> str:
+    try:
+        moment = datetime.fromtimestamp(wall_ms / 1000, UTC)
+    except (ValueError, OverflowError, OSError):
+        return f"{wall_ms} ms"
+    return moment.strftime("%Y-%m-%d %H:%M:%S.") + f"{wall_ms % 1000:03} UTC"
 
 
 def _short_ms(ms: float) -> str:

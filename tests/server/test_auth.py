@@ -18,6 +18,7 @@ from zdynamo.protocol.client import (
     Delete,
     DescribeCluster,
     DescribeNode,
+    DescribeSettings,
     DropBucket,
     Explain,
     FinalizeUpgrade,
@@ -30,6 +31,7 @@ from zdynamo.protocol.client import (
     PollChanges,
     Put,
     ReadCheckpoint,
+    ReadSlowLog,
     RebuildTrees,
     RecoverPartitions,
     Refused,
@@ -57,6 +59,8 @@ REQUESTS: dict[type, ClientRequest] = {
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
     MeasureBuckets: MeasureBuckets(ID, ""),
     SampleTraffic: SampleTraffic(ID, "", 1_000, ("orders",)),
+    ReadSlowLog: ReadSlowLog(ID, "", 10),
+    DescribeSettings: DescribeSettings(ID, ""),
     Modify: Modify(ID, "", 1, "orders", b"k", "counter"),
     Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
     ChangeBucket: ChangeBucket(ID, "", 1, "orders", "create"),
@@ -72,7 +76,7 @@ REQUESTS: dict[type, ClientRequest] = {
     Checkpoint: Checkpoint(ID, "", "nightly", "hold"),
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
-LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets}
+LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets, ReadSlowLog}
 READING = LOOKING | {SampleTraffic, Get, GetDigest, ListKeys, SurveyKeys, Explain, PollChanges}
 WRITING = READING | {Put, Delete, Touch, Mutate, Modify}
 
@@ -106,7 +110,7 @@ def test_every_request_type_requires_a_permission() -> None:
         (token(), LOOKING),
         (token(reads=("carts",), writes=("carts",)), LOOKING),
         (token(reads=("orders",)), READING),
-        (token(reads=("*",)), READING | {Checkpoint, ReadCheckpoint}),
+        (token(reads=("*",)), READING | {Checkpoint, ReadCheckpoint, DescribeSettings}),
         (token(writes=("orders",)), WRITING),
         (token(writes=("*",)), set(REQUESTS)),
     ],
@@ -134,8 +138,9 @@ def test_every_request_for_bucket_usage_is_narrowed_to_the_readable_buckets(text
     assert [each.only for each in requests] == [narrowed, narrowed]
 
 
-def test_every_traffic_sample_is_narrowed_to_the_readable_buckets() -> None:
-    request = SampleTraffic(ID, "", 1_000, token=shown(token(reads=("orders",))))
+@pytest.mark.parametrize("kind", [SampleTraffic, ReadSlowLog])
+def test_every_request_that_reveals_keys_is_narrowed_to_the_readable_buckets(kind) -> None:
+    request = kind(ID, "", 100, token=shown(token(reads=("orders",))))
 
     requests, _ = Authorizer((KEY,), ()).authorize([request, request], NOW_S)
 

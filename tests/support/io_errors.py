@@ -27,11 +27,17 @@ class Rule(ctypes.Structure):
     )
 
 
+def compile_library(name, folder):
+    """Compile one of this directory's C files for LD_PRELOAD, and return the library's path in `folder`."""
+    library = folder / f"{name}.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name(f"{name}.c"), "-ldl"], check=True)
+    return library
+
+
 @contextmanager
 def faulty_process(folder):
     """Compile the library in `folder`, and yield a function that calls another in a process that has loaded it."""
-    library = folder / "io_errors.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_suffix(".c"), "-ldl"], check=True)
+    library = compile_library("io_errors", folder)
     with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("LD_PRELOAD", str(library))

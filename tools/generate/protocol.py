@@ -8,6 +8,7 @@ import re
 import typing
 from collections.abc import Iterable, Iterator
 from pathlib import Path
+from types import UnionType
 from typing import Any, NamedTuple
 
 import msgspec
@@ -38,6 +39,7 @@ from zdynamo.protocol.client import (
     Delete,
     DescribeCluster,
     DescribeNode,
+    DescribeSettings,
     Done,
     DropBucket,
     DropProgress,
@@ -64,6 +66,7 @@ from zdynamo.protocol.client import (
     Put,
     QuorumNotMet,
     ReadCheckpoint,
+    ReadSlowLog,
     RebuildProgress,
     RebuildTrees,
     RecoverPartitions,
@@ -73,8 +76,11 @@ from zdynamo.protocol.client import (
     RepairProgress,
     ReplicaState,
     SampleTraffic,
+    SettingsDescribed,
     SiblingState,
     SiblingValue,
+    SlowEntry,
+    SlowLogRead,
     Stale,
     SurveyKeys,
     Topology,
@@ -164,6 +170,8 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("the second request of a direct read", GetDigest(ID, "c1", "default", b"key", 2)),
     ("recover partitions", RecoverPartitions(ID, "c1", 7, (3, 17))),
     ("sample the traffic for a second", SampleTraffic(ID, "", 1000)),
+    ("read the slow log", ReadSlowLog(ID, "", 10)),
+    ("request the settings", DescribeSettings(ID, "")),
     ("start a search for buckets", MeasureBuckets(ID, "")),
     ("start to rebuild all Merkle trees", RebuildTrees(ID, "", -1, True)),
     ("start a compaction", Compact(ID, "", True)),
@@ -231,6 +239,8 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("a vote without a result", Vote(ID, "fedcba9876543210", (7, 0, 1, 1, 1))),
     ("progress of a recovery", RecoveryProgress(ID, (17,))),
     ("a busy bucket", TrafficSampled(ID, 1000, (TrafficCount((b"carts",), 90, 10, 4000, 1500),), (), ())),
+    ("a slow fsync", SlowLogRead(ID, "a", (SlowEntry(1_800_000_000_000, 250, "db1", ("disk",), "stall"),))),
+    ("one setting", SettingsDescribed(ID, "a", (("quorum.r", 2),))),
     ("the buckets of a node", BucketsMeasured(ID, 1, True, (BucketUsage("carts", 2, 180),), (0, 1), (), 2)),
     ("progress of rebuilding trees", RebuildProgress(ID, 64, 256)),
     ("progress of a compaction", CompactionProgress(ID, False, 1, 4, 2**30, "")),
@@ -387,7 +397,7 @@ def kind_of(hint: Any) -> str:
         return f"[{', '.join(kind_of(item) for item in inner)}]"
     if origin is dict:
         return f"map of {kind_of(inner[0])} to {kind_of(inner[1])}"
-    if type(None) in inner:
+    if origin in (typing.Union, UnionType):
         return " or ".join("nil" if item is type(None) else kind_of(item) for item in inner)
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         tag = hint.__struct_config__.tag

@@ -13,6 +13,7 @@ from typing import Any
 import zdynamo
 from zdynamo import errors, merge, testkit
 from zdynamo.client.aio import AsyncKeys
+from zdynamo.client.api.diagnostics import Report, Setting
 from zdynamo.client.blocking import Keys
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -47,14 +48,20 @@ COMMON_INTRODUCTION = """\
 ## Common arguments and errors
 
 These descriptions apply unless a method gives its own. Any call that sends a request can raise `RequestError`."""
-RESULTS = "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md)."
+RESULTS = (
+    "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md).\n"
+    "The entries of `slowlog` have the [fields of its JSON output](cli-output.md#json-output)."
+)
 # The introduction and the contents of each section. A member that several classes share appears in the first one.
 SECTIONS: dict[str, tuple[str, list[Any]]] = {
     "Clients": (
         "Import these from `zdynamo`. `AsyncClient` has all methods of `Client`, and lists only those that differ.",
         [zdynamo.Client, zdynamo.AsyncClient],
     ),
-    "Results": (RESULTS, [zdynamo.Value, zdynamo.Range, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus]),
+    "Results": (
+        RESULTS,
+        [zdynamo.Value, zdynamo.Range, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus, Report, Setting],
+    ),
     "Locks": (
         "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",
         [zdynamo.Lock, zdynamo.AsyncLock, zdynamo.LockHolder],

@@ -1,10 +1,11 @@
 """JSON documents that describe the members, layout and load of a cluster, for scripts and the dashboard."""
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from msgspec import to_builtins
 from msgspec.structs import asdict
 
+from zdynamo.admin.json_values import json_value
 from zdynamo.admin.ownership import partitions_owned
 from zdynamo.admin.rates import Load, loads_between, total_load
 from zdynamo.admin.rebalance import rebalance_document
@@ -14,6 +15,9 @@ from zdynamo.admin.zones import summarize_zones, zone_warning
 from zdynamo.protocol.client import NodeDescription, Topology
 from zdynamo.protocol.cluster import MemberView
 from zdynamo.protocol.statistics import Digests
+
+if TYPE_CHECKING:
+    from zdynamo.client.api.diagnostics import Report
 
 # Counters that indicate a node's health.
 HEALTH_COUNTERS = ("partitions.recovering", "partitions.taking_over", "compare.known", "compare.known_ms")
@@ -76,6 +80,12 @@ def cluster_document(before: ClusterSnapshot | None, after: ClusterSnapshot, at_
             for member in after.members
         ],
     }
+
+
+def report_document(report: "Report[Any]") -> dict[str, Any]:
+    """Return the slow log or the settings of all nodes."""
+    silent = [member_document(member) | {"error": reason} for member, reason in report.silent.items()]
+    return {"entries": [json_value(asdict(entry)) for entry in report.entries], "silent": silent}
 
 
 def agreement(snapshot: ClusterSnapshot) -> dict[str, bool]:

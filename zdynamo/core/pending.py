@@ -6,6 +6,7 @@ keeps the backlog of a slow peer known and bounded.
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import Any, Protocol, TypeVar
 
 from zdynamo.core.background.throttle import Throttle
@@ -215,6 +216,12 @@ class Pending:
 
     def waiting_for(self, peer: NodeId) -> list[Operation]:
         return [operation for operation in self._operations.values() if peer in operation.waiting]
+
+    def awaited_since(self) -> dict[NodeId, int]:
+        """Return the start of the oldest unanswered operation that waits for each peer."""
+        unanswered = [each for each in self._operations.values() if not each.answered]
+        unanswered.sort(key=attrgetter("began_ms"), reverse=True)
+        return {peer: operation.began_ms for operation in unanswered for peer in operation.waiting}
 
     def expire(self) -> list[Effect]:
         """Run the timeout handler of each operation that is due."""

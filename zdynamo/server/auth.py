@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.peers.clock_monitor import MEASURING
 from zdynamo.keyspace import BUCKET_BYTES_MAX
-from zdynamo.protocol.client import ClientRequest, MeasureBuckets, Refused, SampleTraffic
+from zdynamo.protocol.client import ClientRequest, MeasureBuckets, ReadSlowLog, Refused, SampleTraffic
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.security.keys import Keyring
 from zdynamo.security.tokens import ALL, GATEWAY_DENIAL, Grant, grant_of
@@ -81,7 +81,7 @@ class Authorizer:
             return Refused(request.request, f"the token {grant.name} has expired", denied="token")
         if reason := _denial_reason(grant, request):
             return Refused(request.request, f"the token {grant.name} {reason}", denied="rights")
-        if isinstance(request, MeasureBuckets | SampleTraffic) and not grant.may_read(ALL):
+        if isinstance(request, MeasureBuckets | SampleTraffic | ReadSlowLog) and not grant.may_read(ALL):
             return replace(request, only=_readable(grant, request.only))  # Never cached, so always narrowed.
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
@@ -104,7 +104,7 @@ def _denial_reason(grant: Grant, request: ClientRequest) -> str:
     if permission == "any":
         return ""
     if permission == "read all":
-        return "" if grant.may_read(ALL) else "may not create backups without read access to all buckets"
+        return "" if grant.may_read(ALL) else "may not back up or view settings without read access to all buckets"
     if permission == "write all":
         return "" if grant.may_write(ALL) else "may not change the cluster without write access to all buckets"
     bucket: str = getattr(request, "bucket", "")[:BUCKET_BYTES_MAX]

@@ -82,6 +82,23 @@ def test_no_route_returns_data_without_permission(http: Http, method: str, path:
         assert answer.status == 403 or [each["status"] for each in answer.json["answers"]] == [403]
 
 
+def test_the_settings_need_read_access_to_all_buckets(http: Http) -> None:
+    allowed, denied = (http.ask("GET", "/v1/settings", headers=bearer(token(reads=(each,)))) for each in "*b")
+
+    assert {"name": "quorum.r", "value": 2, "nodes": ["a"], "differs": False} in allowed.json["entries"]
+    assert denied.status_and_code == (403, "rights")
+
+
+def test_the_slow_log_shows_a_key_only_to_a_token_that_may_read_it(http: Http, monkeypatch) -> None:
+    monkeypatch.setattr("zdynamo.core.admin.request_metrics.SLOW_US", 0)
+    http.ask("GET", "/v1/buckets/carts/keys/ada", headers=bearer(token(reads=("carts",))))
+
+    logs = [http.ask("GET", "/v1/slowlog?limit=1", headers=bearer(token(reads=(each,)))) for each in ("carts", "b")]
+
+    gets = [(each["bucket"], each["key"]) for log in logs for each in log.json["entries"] if each["kind"] == "get"]
+    assert gets == [("carts", "ada"), ("", "")]
+
+
 def test_changing_a_bucket_needs_write_access_to_all_buckets(http: Http) -> None:
     path, limited = "/v1/buckets/shop", bearer(token(reads=("*",), writes=("shop",)))
 

@@ -180,6 +180,31 @@ def test_a_pause_while_the_sockets_are_read_counts_as_waiting_time(monkeypatch):
     assert node.waited_ms >= 60_000
 
 
+def test_the_duration_of_a_request_includes_all_turns_that_it_was_queued_for(monkeypatch):
+    real_clock = time.clock_gettime_ns
+    with leak_checked_context() as context:
+        channels, node, clients = Channels(context, "a"), RequestCountingNode(), external_socket(context, zmq.ROUTER)
+        clients.bind("inproc://clients")
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"))
+        client = external_socket(context, zmq.DEALER)
+        client.connect("inproc://clients")
+        for key in (b"first", b"second", b"third"):
+            client.send(codec.encode([Get(bytes(16), "", 60_000, "default", key)] * REQUESTS_MAX))
+
+        for offset_ns in (0, 300 * 10**6, 600 * 10**6):
+            monkeypatch.setattr(time, "clock_gettime_ns", lambda clock, ns=offset_ns: real_clock(clock) + ns)
+            process.run_once()
+        offer(channels.sink("commands"), [END])
+        process.run()
+        for socket in (*sources, client):
+            socket.close(0)
+        channels.close()
+
+    last = node.request_statistics.slow[-1]
+    assert (last.key, last.duration_ms >= 600) == (b"third", True)
+
+
 def test_a_turn_starts_its_fsync_whose_end_wakes_the_next_turn(tmp_path):
     """Without the wake-up, every durable write would still succeed, but only after the poll's timeout."""
     store = RocksStore(tmp_path / "store", durability="always", disk_free_min=0)

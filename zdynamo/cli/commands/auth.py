@@ -7,9 +7,8 @@ from typing import Annotated
 import typer
 from typer import Option
 
-from zdynamo.cli.commands.explain import format_time
 from zdynamo.cli.options import path_parser
-from zdynamo.console import WrongUsage, as_usage, note, show_json, show_table
+from zdynamo.console import WrongUsage, as_usage, format_time, note, show_json, show_table
 from zdynamo.errors import ConfigError
 from zdynamo.parsing.values import parse_names
 

@@ -3,7 +3,6 @@
 import os
 import time
 from collections.abc import Iterable
-from datetime import UTC, datetime
 
 from msgspec import to_builtins
 
@@ -19,7 +18,7 @@ from zdynamo.cli.options import (
     TimeoutOption,
     connect,
 )
-from zdynamo.console import show_json, show_line, show_table
+from zdynamo.console import format_time, show_json, show_line, show_table
 from zdynamo.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.cluster import DATA_TYPES
 
@@ -134,11 +133,3 @@ def _join(names: Iterable[str]) -> str:
 def _short_dot(dot: str) -> str:
     actor, _, rest = dot.partition(".")
     return f"{actor[:ACTOR_DIGITS]}.{rest}"
-
-
-def format_time(wall_ms: int) -> str:
-    try:
-        moment = datetime.fromtimestamp(wall_ms / 1000, UTC)
-    except (ValueError, OverflowError, OSError):
-        return f"{wall_ms} ms"
-    return moment.strftime("%Y-%m-%d %H:%M:%S.") + f"{wall_ms % 1000:03} UTC"

@@ -4,26 +4,51 @@ A request is counted on the node that received it from the client, even if anoth
 from the earliest time it could have arrived until its response is sent, including the commit.
 
 A client-coordinated read is counted on the node that returns the value. Its fallback get is counted only if it fails.
+
+The latest slow requests are kept for `slowlog.py`. Watches and the waiters of a lock poll instead, and are not timed.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from zdynamo.core.durations import DurationRecorder
+from zdynamo.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol import client
-from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
+from zdynamo.protocol.request_types import DATA_REQUESTS, OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.statistics import RequestCounts
 
 UNTIMED = ("overloaded", "refused")  # Immediate rejections would make a failing node look fast.
 WAITING_MAX = 10_000  # Pending requests to track. Beyond this, the oldest is assumed dropped and is not counted.
+SLOW_MS = 100  # A request or stall of this length enters the slow log.
+SLOW_US = SLOW_MS * 1_000
+SLOW_KEY_BYTES_MAX = 4_096  # A request may be refused because of its size, so its names are truncated.
 
 
-class Tally(NamedTuple):
+class Tally:
     """The statistics of one request type."""
 
-    outcomes: defaultdict[str, int]
-    durations: DurationRecorder
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.outcomes = defaultdict[str, int](int)
+        self.durations = DurationRecorder()
+
+
+# A request's tally and start, whether a direct read has counted it, its bucket and key, and the node's waits so far.
+Waiting = tuple[Tally, int, bool, str, bytes, Counter[str]]
+
+
+class SlowRequest(NamedTuple):
+    """A request that took at least `SLOW_MS`."""
+
+    kind: str
+    bucket: str
+    key: bytes
+    outcome: str
+    began_ms: int
+    duration_ms: int
+    waited_before_ms: Counter[str]  # `RequestStatistics.waited_ms` when the node read the request.
+    waited_after_ms: Counter[str]  # Likewise when it responded.
 
 
 class RequestStatistics:
@@ -31,30 +56,35 @@ class RequestStatistics:
 
     def __init__(self) -> None:
         self.siblings = 0  # Reads that returned more than one value.
-        self._kinds = {
-            kind: Tally(defaultdict(int), DurationRecorder()) for kind, row in REQUEST_TYPES.items() if row.serves_data
-        }
-        self._ranges = Tally(defaultdict(int), DurationRecorder())  # The listings with values.
-        self._others = Tally(defaultdict(int), DurationRecorder())  # The denied requests that serve no data.
-        self._waiting: dict[bytes, tuple[Tally, int, bool]] = {}  # By request ID, oldest first.
+        self.slow = deque[SlowRequest](maxlen=client.SLOW_ENTRIES_MAX)
+        self.waited_ms = Counter[str]()  # The node's total waits by cause. `SlowLog` replaces it, and never changes it.
+        self._kinds = {kind: Tally(row.name) for kind, row in REQUEST_TYPES.items() if row.serves_data}
+        self._ranges = Tally("range")  # The listings with values.
+        self._others = Tally("other")  # The denied requests that serve no data.
+        self._waiting: dict[bytes, Waiting] = {}  # By request ID, oldest first.
 
-    def on_requests(self, requests: Iterable[client.ClientRequest], began_us: int) -> None:
+    def on_requests(self, requests: Iterable[Any], began_us: int) -> None:
         """Start timing requests that arrived no earlier than `began_us`."""
-        kinds, waiting = self._kinds, self._waiting
+        kinds, waiting, waited_ms = self._kinds, self._waiting, self.waited_ms
         for request in requests:
-            is_range = type(request) is client.ListKeys and request.with_values
-            kind = self._ranges if is_range else kinds.get(type(request))
-            if kind is not None:
-                waiting[request.request] = kind, began_us, type(request) is client.Get and request.follows_vote
+            kind = type(request)
+            if kind in DATA_REQUESTS:
+                is_counted = kind is client.Get and request.follows_vote
+                waiting[request.request] = kinds[kind], began_us, is_counted, request.bucket, request.key, waited_ms
+            elif kind in kinds:
+                tally = self._tally_of(request)
+                waiting[request.request] = tally, began_us, False, request.bucket, request.prefix, waited_ms
         while len(waiting) > WAITING_MAX:
             del waiting[next(iter(waiting))]
 
     def on_denied(self, requests: Iterable[client.ClientRequest]) -> None:
         """Count denied requests as refused, whatever their type: a gateway checks a token with a topology request."""
         for request in requests:
-            is_range = type(request) is client.ListKeys and request.with_values
-            kind = self._ranges if is_range else self._kinds.get(type(request), self._others)
-            kind.outcomes["refused"] += 1
+            self._tally_of(request).outcomes["refused"] += 1
+
+    def _tally_of(self, request: client.ClientRequest) -> Tally:
+        is_range = type(request) is client.ListKeys and request.with_values
+        return self._ranges if is_range else self._kinds.get(type(request), self._others)
 
     def on_responses(self, responses: Iterable[client.ClientAnswer], now_us: int) -> None:
         """Record the outcome and latency of each response being sent."""
@@ -64,19 +94,19 @@ class RequestStatistics:
             outcome = OUTCOME_NAMES.get(type(response))
             if pending is None or outcome is None:  # A client may also have reused an ID for another request type.
                 continue
-            kind, began_us, is_counted = pending
+            kind, began_us, is_counted, bucket, key, waited_ms = pending
+            if (duration_us := now_us - began_us) >= SLOW_US:
+                names = kind.name, bucket[:BUCKET_BYTES_MAX], key[:SLOW_KEY_BYTES_MAX], outcome
+                self.slow.append(SlowRequest(*names, began_us // 1000, duration_us // 1000, waited_ms, self.waited_ms))
             if is_counted and isinstance(response, client.Found | client.Absent):
                 continue
             kind.outcomes[outcome] += 1
             if outcome not in UNTIMED:
-                kind.durations.add(now_us - began_us)
+                kind.durations.add(duration_us)
             if type(response) is client.Found and len(response.siblings) > 1:
                 self.siblings += 1
 
     def requests(self) -> tuple[RequestCounts, ...]:
         """Return the statistics of every request type, including types with no requests."""
-        tallies = {REQUEST_TYPES[kind].name: tally for kind, tally in self._kinds.items()}
-        tallies |= {"range": self._ranges, "other": self._others}
-        return tuple(
-            RequestCounts(name, dict(tally.outcomes), tally.durations.histogram()) for name, tally in tallies.items()
-        )
+        tallies = *self._kinds.values(), self._ranges, self._others
+        return tuple(RequestCounts(each.name, dict(each.outcomes), each.durations.histogram()) for each in tallies)

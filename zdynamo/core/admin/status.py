@@ -1,4 +1,4 @@
-"""Builds the topology, statistics and notices that a node reports to clients."""
+"""Builds the topology, settings, statistics and notices that a node reports to clients."""
 
 from collections.abc import Callable, Iterator, Sequence
 
@@ -16,7 +16,10 @@ from zdynamo.protocol.client import (
     ClientLimits,
     DescribeCluster,
     DescribeNode,
+    DescribeSettings,
     NodeDescription,
+    SettingsDescribed,
+    SettingValue,
     Topology,
 )
 from zdynamo.protocol.levels import NEWEST_LEVEL
@@ -41,6 +44,7 @@ class Status(Service):
         super().__init__(context)
         self.requests = RequestStatistics()
         self.turns = DurationRecorder()  # Durations of event-loop iterations.
+        self.settings: dict[str, SettingValue] = {}  # The configuration, without secrets.
         self._components = (self, *components)
         self._hints = hints
         self._awaited = awaited
@@ -48,7 +52,14 @@ class Status(Service):
         self._described: tuple[Now, NodeDescription] | None = None
 
     def handlers(self) -> Handlers:
-        return {DescribeCluster: self.describe_cluster, DescribeNode: self.describe_node}
+        return {
+            DescribeCluster: self.describe_cluster,
+            DescribeNode: self.describe_node,
+            DescribeSettings: self.describe_settings,
+        }
+
+    def describe_settings(self, client: bytes, request: DescribeSettings) -> list[Effect]:
+        return [Reply(client, SettingsDescribed(request.request, self._placement.me, tuple(self.settings.items())))]
 
     def describe_cluster(self, client: bytes, request: DescribeCluster) -> list[Effect]:
         view = self._placement.view

@@ -53,7 +53,7 @@ class SyncSchedule:
         self.durations = DurationRecorder()
         self._latest = _Sample(at_ms=0, duration_ms=0)
         self._slow_samples: deque[_Sample | None] = deque(maxlen=SAMPLES)  # None for an fsync that was not slow.
-        self._started_at_ms = NEVER  # Of the running fsync.
+        self.started_at_ms = NEVER  # Of the running fsync.
         self._is_dirty = False  # A commit has followed the start of the latest fsync.
         self._syncing_since_ms = NEVER  # The oldest commit that the running fsync covers, if it can become overdue.
         self._dirty_since_ms = NEVER  # Likewise for the next fsync.
@@ -69,7 +69,7 @@ class SyncSchedule:
     @property
     def running_ms(self) -> int:
         """The age of the running fsync, or 0 if there is none."""
-        return max(0, self.now_ms - self._started_at_ms)
+        return max(0, self.now_ms - self.started_at_ms)
 
     @property
     def pong_delay_ms(self) -> int:
@@ -110,7 +110,7 @@ class SyncSchedule:
         self.started += 1
         self.is_running = True
         self._is_dirty = False
-        self._started_at_ms = self.now_ms
+        self.started_at_ms = self.now_ms
         self._syncing_since_ms = self._dirty_since_ms
         self._dirty_since_ms = NEVER
 
@@ -118,7 +118,7 @@ class SyncSchedule:
         self.finished = self.started
         self.is_running = False
         self.unsynced = {key: fsync for key, fsync in self.unsynced.items() if fsync > self.finished}
-        self._started_at_ms = self._syncing_since_ms = NEVER
+        self.started_at_ms = self._syncing_since_ms = NEVER
         self.durations.add(duration_us)
         self._latest = _Sample(self.now_ms, duration_us // 1_000)
         self._slow_samples.append(self._latest if self._latest.duration_ms > SLOW_MS else None)
