@@ -195,6 +195,7 @@ def test_a_value_that_an_edit_would_damage_is_read_only(page, db, server):
         "contains a date": [datetime(2027, 1, 1, tzinfo=UTC)],
         "key that is not text": {1: "one"},
         "that JSON cannot reproduce": [float("nan")],
+        "too complex for JSON": [[]] * 1_000_001,
         "is binary": b"\xff\0",
         "mixed or unusual line endings": "a\r\nb\n",
     }

@@ -36,7 +36,7 @@ export async function readKey(target) {
   const getBytes = () => get("multipart/mixed, */*");
   for (let reads = 0; reads < READS_MAX; reads++) {
     const response = await get(JSON_TYPE);
-    if (UNCONVERTIBLE.includes(response.status)) return unconverted(target, await getBytes());
+    if (UNCONVERTIBLE.includes(response.status)) return unconverted(target, await getBytes(), errorOf(response));
     if (response.status !== SIBLINGS) return storedKey(target, response, valuesOf(response));
     const raw = await getBytes();  // The JSON has the siblings' times, and the multipart response their exact bytes.
     const isUnchanged = raw.status === SIBLINGS && raw.headers.get("etag") === response.headers.get("etag");
@@ -81,9 +81,9 @@ function siblingsOf(response, parts) {
   });
 }
 
-/** Return a key whose value the server cannot convert, so that it can still be replaced or deleted. */
-function unconverted(target, response) {
-  if (!response.ok) throw new RequestError(errorOf(response));
+/** Return a key whose value the server cannot convert, so that it can still be replaced or deleted. Throws RequestError for siblings. */
+function unconverted(target, response, cause) {
+  if (!response.ok) throw new RequestError(cause);
   const values = valuesOf(response).map(value => ({ ...value, obstacle: "is malformed, or too complex for JSON" }));
   return storedKey(target, response, values);
 }
