@@ -246,6 +246,22 @@ def test_a_repeated_refusal_does_not_rule_out_another_attempt():
     assert client.error.may_be_applied
 
 
+def test_a_repeated_refusal_does_not_rule_out_a_lost_attempt_at_the_same_node():
+    client = Driven()
+    client.submit(INCREMENT)
+    client.step(Disconnected(A), Connected(A))
+    while client.targets[-1] != A:
+        client.respond(Refused, "not now", True)
+        client.await_retry()
+
+    client.respond(Refused, "not now", True)
+    client.respond(Refused, "not now", True)
+    client.await_retry()
+    client.respond(Refused, "no")
+
+    assert client.error.may_be_applied
+
+
 def test_a_write_is_not_applied_once_its_slow_first_attempt_is_refused_too():
     client = Driven()
     client.submit(INCREMENT)
