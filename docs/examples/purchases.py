@@ -9,9 +9,11 @@ No write spans several keys, so an order takes four steps, each of which is safe
 3. Change the order to done, or to sold out. This one write decides the purchase.
 4. Replace each hold with the new count.
 
-A buyer that finds another order's hold finishes that order first, so a worker that stops blocks no item.
+A buyer that waits for another order's hold soon finishes that order itself, so a worker that stops blocks no item.
 """
 
+import random
+import time
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
@@ -26,6 +28,7 @@ ITEMS_MAX = 100
 NAME_LENGTH_MAX = 200
 QUANTITY_MAX = 1_000_000
 ATTEMPTS_MAX = 1_000  # If other orders get an item first this often, the purchase raises DeadlineExceeded.
+PAUSE_S = 0.05  # Without a pause, all buyers of a popular item would repeat each other's work.
 
 
 @dataclass
@@ -106,6 +109,7 @@ class Inventory:
 
     def _hold(self, order_id: str, item: str, quantity: int) -> bool:
         """Put a hold on an item. Return False if too few are left, or if another worker has decided the order."""
+        awaited = None
         for _attempt in range(ATTEMPTS_MAX):
             found = self._stock.get(item)
             stock = found.value or 0
@@ -117,7 +121,11 @@ class Inventory:
             if isinstance(stock, Hold):
                 if stock.order_id == order_id:
                     return True
-                self._finish(stock.order_id)
+                if stock == awaited:
+                    self._finish(stock.order_id)
+                else:
+                    awaited = stock
+                    time.sleep(PAUSE_S * random.uniform(1, 2))
             elif int(stock) < quantity:
                 return False
             else:

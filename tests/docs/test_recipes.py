@@ -1,14 +1,18 @@
 """The recipes in docs/examples. `test_shop.py` interrupts purchases at every call."""
 
 from collections import Counter
+from contextlib import suppress
+from datetime import timedelta
 from itertools import count
 from random import Random
 
 import migration
+import purchases
 import pytest
-from idempotency import operation_id
+from idempotency import KEY_TTL, operation_id
 from migration import migrate
 from purchases import BUCKETS, ITEMS_MAX, QUANTITY_MAX, Inventory, SoldOut
+from rate_limit import is_allowed
 from support.workers import SteppedClient, Worker
 
 from zdynamo.errors import RequestError, SiblingsFound
@@ -19,7 +23,8 @@ pytestmark = pytest.mark.zdynamo(nodes=1, partitions=4, buckets=BUCKETS | EXACT)
 
 
 @pytest.fixture
-def db(zdynamo_simulation):
+def db(zdynamo_simulation, monkeypatch):
+    monkeypatch.setattr(purchases, "PAUSE_S", 0)
     return SteppedClient(zdynamo_simulation.client())
 
 
@@ -34,9 +39,10 @@ def try_to_buy(inventory, order_id, items):
 @pytest.mark.slow
 @pytest.mark.zdynamo_seeds(10)
 @pytest.mark.zdynamo(partitions=4, buckets=BUCKETS)
-def test_stock_and_orders_agree_although_workers_interleave_and_crash_and_nodes_fail(zdynamo_simulation, zdynamo_seed):
+def test_stock_and_orders_agree_although_workers_interleave_and_crash_and_nodes_fail(
+    db, zdynamo_simulation, zdynamo_seed
+):
     cluster, random = zdynamo_simulation, Random(zdynamo_seed)
-    db = SteppedClient(cluster.client())
     inventory, delivered = Inventory(db), {"milk": 4, "rice": 6, "tea": 8}
     inventory.restock("delivery", delivered)
     orders = {
@@ -117,6 +123,17 @@ def test_an_invalid_order_is_not_stored(db, items):
     assert not db.get("a", bucket="sales")
 
 
+def test_an_idempotency_key_keeps_its_id_until_a_day_after_its_last_use(db, zdynamo_simulation):
+    keys, day_ms = db.bucket("exact"), KEY_TTL // timedelta(milliseconds=1)
+    ids = [operation_id(keys, "ada/k", {"a": 1, "b": 2}, "0")]
+
+    for number, later_ms in enumerate([day_ms - HOUR_MS, day_ms - HOUR_MS, day_ms + HOUR_MS], 1):
+        zdynamo_simulation.skip_time(later_ms)
+        ids.append(operation_id(keys, "ada/k", {"b": 2, "a": 1}, str(number)))
+
+    assert ids == ["0", "0", "0", "3"]
+
+
 def test_an_idempotency_key_is_refused_for_another_request(db):
     keys = db.bucket("exact")
     operation_id(keys, "ada/k", {"tea": 1}, "first")
@@ -125,6 +142,18 @@ def test_an_idempotency_key_is_refused_for_another_request(db):
         operation_id(keys, "ada/k", {"tea": 2}, "second")
 
     assert operation_id(keys, "ada/k", {"tea": 1}, "third") == "first"
+
+
+def test_refused_requests_do_not_extend_the_window_of_a_rate_limit(db, zdynamo_simulation):
+    def allowed(key, requests):
+        return sum(is_allowed(db.bucket("exact"), key, limit=3, window=timedelta(hours=2)) for _ in range(requests))
+
+    first = allowed("ada", 2)
+    zdynamo_simulation.skip_time(HOUR_MS)
+    second, other = allowed("ada", 5), allowed("bob", 5)
+    zdynamo_simulation.skip_time(HOUR_MS + 1_000)
+
+    assert (first, second, other, allowed("ada", 5)) == (2, 1, 3, 3)
 
 
 def add_currency(value):
@@ -159,6 +188,29 @@ def test_a_migration_that_stops_after_any_call_resumes_and_keeps_ttls(db, bucket
         read_again.append(len(seen))
     assert worker.finish() == 5 and set(read_again) == {1, 3, 5}
     assert db.get("other", bucket=bucket).value == 1
+
+
+@pytest.mark.parametrize("bucket", ["exact", "default"])
+@pytest.mark.parametrize("event", ["put", "delete", "expiry"])
+def test_a_migration_undoes_no_concurrent_change(db, zdynamo_simulation, bucket, event):
+    db.put("price/tea", 1, bucket=bucket, ttl_ms=HOUR_MS)
+    changes = [
+        {
+            "put": lambda: db.put("price/tea", 2, bucket=bucket),
+            "delete": lambda: db.delete("price/tea", bucket=bucket),
+            "expiry": lambda: zdynamo_simulation.skip_time(2 * HOUR_MS),
+        }[event]
+    ]
+
+    def convert(value):
+        with suppress(IndexError):
+            changes.pop()()
+        return add_currency(value)
+
+    run_migration(db, bucket, convert)
+
+    found = db.get("price/tea", bucket=bucket)
+    assert (found.siblings, found.expires_ms) == ([add_currency(2)] if event == "put" else [], 0)
 
 
 def test_a_migration_stops_at_siblings_and_keeps_them(db):

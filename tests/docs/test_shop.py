@@ -2,16 +2,18 @@
 
 import runpy
 from collections import Counter
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
+import purchases
 import pytest
 from purchases import SoldOut
 from support import secured
 from support.workers import SteppedClient, Worker
 
-from zdynamo.errors import RequestError
+from zdynamo.errors import OutcomeUnknown, RequestError
 
 example = SimpleNamespace(**runpy.run_path(str(Path(__file__).parents[2] / "docs" / "examples" / "shop.py")))
 pytestmark = [pytest.mark.slow, pytest.mark.zdynamo(nodes=1, partitions=4)]
@@ -20,7 +22,8 @@ stocks = pytest.mark.parametrize("stock", [(2, 2), (2, 0)], ids=["in stock", "so
 
 
 @pytest.fixture
-def db(zdynamo_simulation):
+def db(zdynamo_simulation, monkeypatch):
+    monkeypatch.setattr(purchases, "PAUSE_S", 0)
     client = zdynamo_simulation.client()
     example.create_buckets(client)
     return client
@@ -82,6 +85,22 @@ def test_a_retry_completes_a_checkout_that_stopped_after_any_call(shop, db, stoc
 
         assert sale.check_out() == sale.expected
         sale.verify(db, [sale.expected])
+
+
+@stocks
+def test_a_retry_completes_a_checkout_that_lost_any_response(shop, db, stock, zdynamo_simulation):
+    for nth in count(1):
+        sale = Sale(shop, nth, stock)
+        lost = zdynamo_simulation.lose_response(nth)
+        with suppress(OutcomeUnknown):
+            sale.check_out()
+        zdynamo_simulation.heal()
+
+        assert sale.check_out() == sale.expected
+        sale.verify(db, [sale.expected])
+        if not lost.is_set():
+            break
+    assert nth > 5
 
 
 @stocks
