@@ -1,4 +1,4 @@
-"""A resumable migration of stored values, which keeps their TTLs and can run beside the application.
+"""A resumable migration of stored values, which keeps their TTLs and can run while the application does.
 
 See "A migration of stored values" in docs/guide/recipes.md.
 """
