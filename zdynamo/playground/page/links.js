@@ -16,6 +16,7 @@ export function decodeRun(encoded) {
 }
 
 export const currentFragment = () => location.hash.slice(1);
+export const urlOf = fragment => new URL(`#${fragment}`, location).href;
 
 /**
  * Add an entry to the history, after one for the run that was shown until now.

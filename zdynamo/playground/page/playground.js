@@ -1,7 +1,7 @@
 // The playground's controls. Each changes the run, has the server replay it, and stores it in the URL.
 
 import { byId, html, setText } from "./page/dom.js";
-import { addEntry, currentFragment, decodeRun, fragmentOf } from "./links.js";
+import { addEntry, currentFragment, decodeRun, fragmentOf, urlOf } from "./links.js";
 import { Playback } from "./playback.js";
 import { linksOf } from "./stage.js";
 import { View, offer } from "./view.js";
@@ -194,7 +194,7 @@ byId("reset").addEventListener("click", () => change(async () => {
   await edit({ setup: recording.run.setup });
   playback.stopAt(0);
 }));
-byId("share").addEventListener("click", ({ target }) => navigator.clipboard.writeText(new URL(`#${shown.fragment}`, location).href).then(() => {
+byId("share").addEventListener("click", ({ target }) => navigator.clipboard.writeText(urlOf(shown.fragment)).then(() => {
   setText(target, "Copied");
   target.addEventListener("blur", () => setText(target, "Copy link"), { once: true });
 }, () => showError("the browser refused to copy: copy the link from the address bar")));
