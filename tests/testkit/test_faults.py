@@ -150,11 +150,12 @@ def test_old_and_new_clients_write_and_delete_in_bulk_after_a_skip(cluster):
 
     cluster.skip_time(DAY_MS)
 
-    for db, bucket in itertools.product([old, cluster.client()], ["default", "exact"]):
-        db.put("k", 1, bucket=bucket, ttl_ms=60_000)
-        assert db.get("k", bucket=bucket)
-        db.delete_prefix("k", bucket=bucket)
-        assert not db.get("k", bucket=bucket)
+    new = cluster.client()
+    for (writer, deleter), bucket in itertools.product([(new, old), (old, new)], ["default", "exact"]):
+        writer.put("k", 1, bucket=bucket, ttl_ms=60_000)
+        assert writer.get("k", bucket=bucket)
+        deleter.delete_prefix("k", bucket=bucket)
+        assert not writer.get("k", bucket=bucket)
 
 
 def test_a_skipped_lease_is_lost_by_its_holder_and_free_for_another(cluster):
@@ -192,6 +193,16 @@ def test_old_and_new_clients_write_after_a_skip_while_a_node_is_paused(zdynamo_c
     for db, key in itertools.product([old, zdynamo_cluster.client()], "uvwxyz"):
         db.increment(key, bucket="exact")
     assert [old.get(key, bucket="exact").value for key in "uvwxyz"] == [2] * 6
+
+
+def test_the_time_by_which_sessions_are_extended_includes_a_skip(zdynamo_cluster):
+    db = zdynamo_cluster.client()
+    db.put("k", 1)
+    before_ms = db._cluster_time_ms()
+
+    zdynamo_cluster.skip_time(DAY_MS)
+
+    assert DAY_MS / 2 < db._cluster_time_ms() - before_ms < 2 * DAY_MS
 
 
 def test_a_skip_affects_no_other_cluster(zdynamo_cluster, zdynamo_cluster_factory):

@@ -67,7 +67,7 @@ def links_between(sides: Iterable[Iterable[str]], names: Collection[str]) -> set
 
 
 def advance_client(driver: Driver, ms: int) -> None:
-    """Advance a client's estimates of the nodes' time, by which it dates writes and bulk deletions."""
+    """Advance a client's estimates of the nodes' time, by which it dates writes and extends sessions."""
     driver._core._discovery.clock_offset_ms += ms
     driver._core._attempts._clock_offset_ms += ms
 
