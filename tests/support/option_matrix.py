@@ -42,6 +42,7 @@ ROWS = {
     "get": Row("get", "r"),
     "get_many": Row("get_many", "r"),
     "keys": Row("keys", "r", arguments={"prefix": ...}),
+    "items": Row("items", "r", arguments={"prefix": ...}),
     "range": Row("range", "r", ("siblings",), {"limit": 5}),
     "watch": Row("watch", "r", arguments={"key": ...}),
     "watch of an empty prefix": Row("watch", "r", arguments={"prefix": ...}, states=ABSENT),
@@ -129,7 +130,7 @@ class Cell:
                     event = watch.next(deadline_ms)
                 return "ok" if event and event.type != "stale" else "unavailable"
             result = method(bucket=self.bucket, deadline_ms=deadline_ms, **self.arguments)
-            if self.row.method == "keys":
+            if self.row.method in ("keys", "items"):
                 list(result)
         except errors.RequestError as raised:
             error = raised.errors[self.key] if isinstance(raised, errors.BatchFailed) else raised
@@ -172,7 +173,7 @@ def lowered_quorums():
         if set(row.steps) <= row.parameters.keys():
             lowered = dict.fromkeys(row.steps, 1)
             yield Cell(name, type, options=lowered, expected="ok")
-            yield Cell(name, type, "strict", lowered, "ok" if row.method in ("keys", "range") else "unavailable")
+            yield Cell(name, type, "strict", lowered, "ok" if row.method in ("keys", "items", "range") else "unavailable")
 
 
 def ttls():

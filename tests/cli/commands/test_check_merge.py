@@ -256,8 +256,8 @@ def folder(tmp_path: Path) -> Path:
 def here(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Change to the directory, and afterwards unload the modules imported from it."""
     monkeypatch.chdir(folder)
-    without_lab = [path for path in sys.path if Path(path).name != "lab"]  # The lab has a module of the same name.
-    monkeypatch.setattr(sys, "path", without_lab)
+    without_shops = [path for path in sys.path if not Path(path, "shop.py").exists()]  # The manual has two.
+    monkeypatch.setattr(sys, "path", without_shops)
     monkeypatch.delitem(sys.modules, "shop", raising=False)
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
 
