@@ -1,4 +1,4 @@
-"""A resumable migration of stored values, which keeps their TTLs and can run while the application does.
+"""A resumable migration of stored values, which keeps their TTLs. A linearizable bucket can stay in use meanwhile.
 
 See "A migration of stored values" in docs/guide/recipes.md.
 """
@@ -16,7 +16,9 @@ ATTEMPTS_MAX = 100  # If other writers change a key first this often, the run ra
 Convert = Callable[[Any], Any]
 
 
-def migrate(bucket: Client, convert: Convert, *, progress: Client, name: str, prefix: str = "") -> int:
+def migrate(
+    bucket: Client, convert: Convert, *, progress: Client, name: str, prefix: str = "", is_offline: bool = False
+) -> int:
     """Rewrite the values of a bucket, and return the number that this run rewrote. After an error, run it again.
 
     Args:
@@ -25,10 +27,17 @@ def migrate(bucket: Client, convert: Convert, *, progress: Client, name: str, pr
         progress: A handle of another bucket, which stores the position of an unfinished run.
         name: The key of that position. Give each migration its own.
         prefix: Rewrite only the keys that start with this prefix.
+        is_offline: True if nothing else writes these keys during the run.
+
+    Raises:
+        ValueError: The bucket is not linearizable, and `is_offline` is false.
     """
     rewritten = 0
     items = bucket.items(prefix=prefix, after=progress.get(name).value)
     for number, (key, found) in enumerate(items, 1):
+        # Only the keys of a linearizable bucket have a version. Elsewhere, a condition can miss a concurrent plain put.
+        if found.version is None and not is_offline:
+            raise ValueError("the bucket is not linearizable: stop its writers, and then pass is_offline=True")
         rewritten += rewrite(bucket, key, found, convert)
         if number % SAVE_EVERY_KEYS == 0:
             progress.put(name, items.cursor)

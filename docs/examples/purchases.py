@@ -16,9 +16,9 @@ import random
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, TypeVar
 
-from zdynamo import Client
+from zdynamo import Client, Value
 from zdynamo.errors import ConditionFailed, DeadlineExceeded
 
 BUCKETS = {"stock": {"consistency": "linearizable"}, "sales": {"consistency": "linearizable"}}
@@ -29,6 +29,8 @@ NAME_LENGTH_MAX = 200
 QUANTITY_MAX = 1_000_000
 ATTEMPTS_MAX = 1_000  # If other orders get an item first this often, the purchase raises DeadlineExceeded.
 PAUSE_S = 0.05  # Without a pause, all buyers of a popular item would repeat each other's work.
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -111,7 +113,7 @@ class Inventory:
         """Put a hold on an item. Return False if too few are left, or if another worker has decided the order."""
         awaited = None
         for _attempt in range(ATTEMPTS_MAX):
-            found = self._stock.get(item)
+            found = get_linearizable(self._stock, item)
             stock = found.value or 0
             # This read must follow that of the stock. If another worker completes the order after it, that worker has
             # changed the stock, so the put below fails instead of taking the item again.
@@ -142,10 +144,18 @@ class Inventory:
 
     def _read(self, order_id: str) -> tuple[Order, bytes]:
         """Return an order and its context."""
-        found = self._orders.get(order_id)
+        found = get_linearizable(self._orders, order_id)
         if found.value is None:
             raise LookupError(f"order {order_id!r} was deleted too early: put the counts of its items again")
         return found.value, found.context
+
+
+def get_linearizable(bucket: Client[T, None], key: str) -> Value[T, None]:
+    """Get a key. Raise ValueError in any other kind of bucket, which would work only until the first fault."""
+    found = bucket.get(key)
+    if found.version is None:
+        raise ValueError(f"the bucket of {key!r} is not linearizable: create it with --consistency linearizable")
+    return found
 
 
 def check_items(items: dict[str, int]) -> None:

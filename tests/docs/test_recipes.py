@@ -123,6 +123,14 @@ def test_an_invalid_order_is_not_stored(db, items):
     assert not db.get("a", bucket="sales")
 
 
+@pytest.mark.parametrize("bucket", ["stock", "orders"])
+def test_a_purchase_refuses_a_bucket_that_was_never_created(db, bucket):
+    with pytest.raises(ValueError, match="--consistency linearizable"):
+        Inventory(db, **{bucket: "forgotten"}).restock("delivery", {"tea": 1})
+
+    assert not db.get("tea", bucket="stock") and not db.get("tea", bucket="forgotten")
+
+
 def test_an_idempotency_key_keeps_its_id_until_a_day_after_its_last_use(db, zdynamo_simulation):
     keys, day_ms = db.bucket("exact"), KEY_TTL // timedelta(milliseconds=1)
     ids = [operation_id(keys, "ada/k", {"a": 1, "b": 2}, "0")]
@@ -161,7 +169,8 @@ def add_currency(value):
 
 
 def run_migration(db, bucket, convert=add_currency):
-    return migrate(db.bucket(bucket), convert, progress=db.bucket("progress"), name="currency", prefix="price/")
+    options = {"progress": db.bucket("progress"), "name": "currency", "prefix": "price/"}
+    return migrate(db.bucket(bucket), convert, is_offline=bucket != "exact", **options)
 
 
 @pytest.mark.slow
@@ -211,6 +220,17 @@ def test_a_migration_undoes_no_concurrent_change(db, zdynamo_simulation, bucket,
 
     found = db.get("price/tea", bucket=bucket)
     assert (found.siblings, found.expires_ms) == ([add_currency(2)] if event == "put" else [], 0)
+
+
+@pytest.mark.parametrize("bucket", ["default", "latest"])
+@pytest.mark.zdynamo(buckets={"latest": {"conflict": "lww"}})
+def test_a_migration_refuses_a_bucket_in_which_it_could_undo_a_concurrent_put(db, bucket):
+    db.put("tea", 1, bucket=bucket)
+
+    with pytest.raises(ValueError, match=r"not linearizable.*is_offline=True"):
+        migrate(db.bucket(bucket), add_currency, progress=db.bucket("progress"), name="currency")
+
+    assert db.get("tea", bucket=bucket).value == 1
 
 
 def test_a_migration_stops_at_siblings_and_keeps_them(db):
