@@ -14,13 +14,14 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
-SEPARATE_EXAMPLES = {"applications", "redis"}  # On these pages, each block belongs to another application.
+SEPARATE_EXAMPLES = {"applications", "redis", "testing"}  # On these pages, each block is a module of its own.
 EXAMPLES = ROOT / "docs" / "examples"  # `make lint` omits these, because the lab also has a module named shop.
 PROGRAMS = [EXAMPLES / f"{name}.py" for name in ("idempotency", "migration", "purchases", "rate_limit", "shop")]
 INFERENCE = ROOT / "tests" / "client" / "typed_program.py"
 USER_PROGRAM = ROOT / "tests" / "client" / "user_program.py"
 PYRIGHT = Path(sys.prefix) / "pyright" / "node_modules" / ".bin" / "pyright"
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
+FILE_NAME = re.compile(r"# (\w+\.py)\n")
 PRELUDE = "from zdynamo import Client; db = Client()"  # Some pages continue with the client of another page.
 FLAGS = ["--strict", "--allow-untyped-defs", "--allow-untyped-calls", "--follow-imports=silent"]
 FLAGS += ["--disable-error-code=import-untyped"]  # Some examples use third-party packages without annotations.
@@ -43,7 +44,8 @@ def test_the_examples_pass_a_strict_type_check_that_infers_the_values_of_typed_h
         blocks = list(BLOCK.finditer(text))
         programs = [[block] for block in blocks] if page.stem in SEPARATE_EXAMPLES else [blocks]
         for number, program in enumerate(programs):
-            modules.append(tmp_path / f"page_{page.stem.replace('-', '_')}_{number}.py")
+            named = FILE_NAME.match(program[0][1]) if page.stem == "testing" else None  # Its blocks import each other.
+            modules.append(tmp_path / (named[1] if named else f"page_{page.stem.replace('-', '_')}_{number}.py"))
             modules[-1].write_text(as_module(text, program))
 
     checked = subprocess.run(
