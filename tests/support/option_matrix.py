@@ -173,7 +173,9 @@ def lowered_quorums():
         if set(row.steps) <= row.parameters.keys():
             lowered = dict.fromkeys(row.steps, 1)
             yield Cell(name, type, options=lowered, expected="ok")
-            yield Cell(name, type, "strict", lowered, "ok" if row.method in ("keys", "items", "range") else "unavailable")
+            yield Cell(
+                name, type, "strict", lowered, "ok" if row.method in ("keys", "items", "range") else "unavailable"
+            )
 
 
 def ttls():
