@@ -136,7 +136,7 @@ def intercept(page: Page, key: str, accept: str) -> list[Route]:
         else:
             route.continue_()
 
-    page.route(f"**/keys/{key}", met)
+    page.route(f"**/keys/{key}*", met)
     return held
 
 
@@ -152,7 +152,7 @@ def test_an_out_of_order_response_is_dropped(page: Page, cluster: InProcessClust
         client.put_many({"slow": "of slow", "quick": "of quick"})
     held = intercept(page, "slow", "application/json")
 
-    with page.expect_request("**/keys/slow"):
+    with page.expect_request("**/keys/slow*"):
         ask(page, "Get", "slow")
     ask(page, "Get", "quick")
     expect(page.locator("article h3")).to_have_text("Value of quick")

@@ -372,7 +372,8 @@ def test_a_converted_value_and_its_siblings_name_what_json_loses(http, cluster, 
     path = f"/v1/buckets/default/keys/{key}"
     with cluster.client() as client:
         context = client.put(key, value)
-        assert http.get(path, Accept="application/json").headers["zdynamo-json-loss"] == loss
+        assert "zdynamo-json-loss" not in http.get(path, Accept="application/json").headers  # It takes time to compute.
+        assert http.get(f"{path}?json_loss=1", Accept="application/json").headers["zdynamo-json-loss"] == loss
         client.put(key, value, context=context)
         client.put(key, "text", context=context)
 

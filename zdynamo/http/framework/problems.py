@@ -18,7 +18,7 @@ CONTEXT = "zdynamo-context"
 VERSION = "zdynamo-version"  # Sent only for keys of linearizable buckets.
 EXPIRES = "zdynamo-expires-ms"  # Unix time. Omitted if the value never expires.
 STORED_TYPE = "zdynamo-stored-type"  # Sent with a value that was converted to JSON.
-JSON_LOSS = "zdynamo-json-loss"  # Sent with a converted value, except a counter, set or map. See `json_loss`.
+JSON_LOSS = "zdynamo-json-loss"  # Sent on request with a converted value, except a counter, set or map.
 DATA_TYPE = "zdynamo-type"  # Sent with the value of a counter, set or map.
 BUSY_RETRY_MS = 1_000  # The suggested retry delay when the cluster does not specify one.
 

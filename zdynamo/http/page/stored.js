@@ -32,10 +32,10 @@ const OTHER_LOSS = "has a number, type or encoding that JSON cannot reproduce";
  *   expires   A Unix time, or 0. Siblings also have the time `written`.
  */
 export async function readKey(target) {
-  const get = accept => request("GET", pathOf("keys", target.bucket, target.key), { accept });
-  const getBytes = () => get("multipart/mixed, */*");
+  const path = pathOf("keys", target.bucket, target.key);
+  const getBytes = () => request("GET", path, { accept: "multipart/mixed, */*" });
   for (let reads = 0; reads < READS_MAX; reads++) {
-    const response = await get(JSON_TYPE);
+    const response = await request("GET", `${path}?json_loss=1`, { accept: JSON_TYPE });
     if (UNCONVERTIBLE.includes(response.status)) return unconverted(target, await getBytes(), errorOf(response));
     if (response.status !== SIBLINGS) return storedKey(target, response, valuesOf(response));
     const raw = await getBytes();  // The JSON has the siblings' times, and the multipart response their exact bytes.

@@ -50,6 +50,7 @@ ACCEPT = Header(
     {"type": "string", "enum": [JSON, MULTIPART]},
 )
 CONVERT = Query("convert", "If 1, parse the body as JSON and store it as structured data, as /kvstore does.", most=1)
+NAMES_LOSS = Query("json_loss", "If 1, a value that is converted to JSON has the header Zdynamo-Json-Loss.", most=1)
 EXPIRES_AT = Query(
     "expires_ms",
     "The Unix time in milliseconds at which the value expires, or 0 for never. Needs if_version, and excludes ttl_ms.",
@@ -89,7 +90,7 @@ class Touched(Struct):
         404: Answer("The key has no value. The context includes its tombstone, if any.", {}, CONTEXT_HEADERS),
         **READ_ANSWERS,
     },
-    query=(R, PR, TIMEOUT, EXACT),
+    query=(R, PR, TIMEOUT, EXACT, NAMES_LOSS),
     headers=(ACCEPT, *READ_HEADERS),
 )
 async def get(request: Request) -> Response:
@@ -98,17 +99,22 @@ async def get(request: Request) -> Response:
     message = make_get(request.key, bucket, r=query.get("r"), pr=query.get("pr"))
     outcome = await request.client.ask(message, request.deadline_ms)
     accept = ",".join(request.header_list("accept"))
-    response = read_response(request.client, bucket, outcome, accept, exact=bool(query.get("exact")))
+    exact, names_loss = bool(query.get("exact")), bool(query.get(NAMES_LOSS.name))
+    response = read_response(request.client, bucket, outcome, accept, exact=exact, names_loss=names_loss)
     return response if response.status_code == 300 else evaluate_read(request, answer_of(outcome, Found), response)
 
 
-def read_response(client: LoopClient, bucket: str, outcome: Outcome, accept: str, *, exact: bool = False) -> Response:
+def read_response(
+    client: LoopClient, bucket: str, outcome: Outcome, accept: str, *, exact: bool = False, names_loss: bool = False
+) -> Response:
     """Return a 200 with the value that a get found, or a 300 with its siblings. Raises: Problem, ZdynamoError."""
     if isinstance(outcome, Absent):
         raise not_found(outcome.context)
     found = answer_of(outcome, Found)
     value = merge_siblings(client, bucket, found.siblings)
-    return choices_response(found, accept) if value is None else value_response(value, found, accept, exact=exact)
+    if value is None:
+        return choices_response(found, accept)
+    return value_response(value, found, accept, exact=exact, names_loss=names_loss)
 
 
 @operation(

@@ -56,7 +56,9 @@ def merge_siblings(client: LoopClient, bucket: str, siblings: tuple[SiblingValue
     return SiblingValue(content_type, stored, max(sibling.written_ms for sibling in siblings), ends_ms(siblings))
 
 
-def value_response(value: SiblingValue, found: Found, accept: str, *, exact: bool = False) -> Response:
+def value_response(
+    value: SiblingValue, found: Found, accept: str, *, exact: bool = False, names_loss: bool = False
+) -> Response:
     """Return a 200 with the stored bytes of the value, or with JSON if the client cannot accept those.
 
     A counter, set or map has no bytes that a client stored, so it is JSON unless the client prefers MessagePack.
@@ -69,7 +71,7 @@ def value_response(value: SiblingValue, found: Found, accept: str, *, exact: boo
         headers[EXPIRES] = str(value.expires_ms)
     if is_converted:
         shown = json_of(value, exact=exact)
-        if not found.kind:
+        if names_loss and not found.kind:
             headers[JSON_LOSS] = json_loss(value, shown)
         return JsonResponse(shown, 200, {**headers, STORED_TYPE: value.content_type})
     headers["content-type"], headers["content-length"] = response_type(value.content_type), str(len(value.value))
