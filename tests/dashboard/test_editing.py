@@ -328,6 +328,19 @@ def test_a_double_click_or_a_held_key_writes_once(page, db, cluster):
     assert db.get("twice", bucket="counters").value == 2
 
 
+@pytest.mark.parametrize("delay_ms", [0, 100])
+def test_the_page_reports_that_quick_clicks_count_once(page, db, delay_ms):
+    key = f"quick/{delay_ms}"
+    db.counter_add(key, 1, bucket="counters")
+    get(page, key, "counters")  # Otherwise, the first value would move the button away from the pointer.
+
+    button(page, "Increment").click(click_count=5, delay=delay_ms)
+
+    expect_outcome(page, f"Updated: {key}")
+    expect(page.get_by_text("Clicks in quick succession count once.")).to_have_count(1)
+    assert db.get(key, bucket="counters").value == 2
+
+
 def test_no_write_starts_while_another_is_in_flight(page, db):
     held = []
     page.route(
@@ -341,6 +354,7 @@ def test_no_write_starts_while_another_is_in_flight(page, db):
     held[0].continue_()
 
     expect_outcome(page, "Stored: flight.")
+    expect_outcome(page, "A later press was ignored, because this write was in progress.")
     expect(editor(page)).to_have_value("second")
     assert (len(held), db.get("flight").siblings) == (1, ["first"])
 
@@ -360,7 +374,7 @@ def test_an_increment_without_a_response_is_possibly_applied_and_can_be_repeated
     expect_outcome(page, "Updated: lost in counters.")
     assert db.get("lost", bucket="counters").value == 5
 
-    page.route("**/keys/lost", lambda route: route.abort() if route.request.method == "GET" else route.fallback())
+    page.route("**/keys/lost*", lambda route: route.abort() if route.request.method == "GET" else route.fallback())
     update(page, "Increment")
     expect_outcome(page, "Updated: lost in counters. The key could not be read afterwards")
     assert db.get("lost", bucket="counters").value == 10
@@ -458,6 +472,17 @@ def test_a_map_keeps_its_expiry_when_a_field_is_put_and_can_lose_it_on_request(p
     expect_outcome(page, "Applied: the expiry of brief")
     found = db.get("brief", bucket="maps")
     assert (found.value, found.expires_ms) == ({"plan": "paid"}, 0)
+
+
+def test_an_expiry_that_cannot_be_shortened_is_not_reported_as_applied(page, db):
+    db.counter_add("lasting", 1, bucket="counters")
+    get(page, "lasting", "counters")
+
+    choose_expiry(page, "5m")
+    button(page, "Extend expiry").click()
+
+    expect_outcome(page, "Unchanged: the expiry of lasting in counters. The expiry of a counter is never shortened.")
+    assert db.get("lasting", bucket="counters").expires_ms == 0
 
 
 def test_an_invalid_member_is_refused_with_the_valid_forms(page, db):

@@ -30,6 +30,7 @@ export class Explorer {
   #stored = null;  // The result of `readKey` for the target, or null.
   #reads = 0;  // Number of the latest read. Responses to earlier reads are dropped.
   #isWriting = false;
+  #ignored = "";  // The warning about a press that was ignored during that write.
 
   /** `choose` is called with the partition of an explained key, or null. */
   constructor(section, choose) {
@@ -41,7 +42,8 @@ export class Explorer {
     remove.addEventListener("click", () => this.#hasKey() && this.#delete(remove));
     for (const field of [bucket, key]) field.addEventListener("input", () => this.#select(typed(), { isTyped: true }));
     section.addEventListener("input", () => this.#outcome.cancelConfirmation());
-    ignoreRepeatedPresses(section);
+    // Only an update has a further effect when it is repeated, so other double clicks need no warning.
+    ignoreRepeatedPresses(section, button => button.form?.id === "update-form" && this.#warn("Clicks in quick succession count once."));
     document.querySelector(".skip").addEventListener("click", event => {
       event.preventDefault();  // Following the link would replace the place in the URL.
       section.focus();
@@ -146,8 +148,20 @@ export class Explorer {
     }
   }
 
+  /** Return true unless a write is in progress, whose outcome must then not pass for that of this press. */
+  #mayWrite() {
+    if (this.#isWriting) this.#warn("A later press was ignored, because this write was in progress.");
+    return !this.#isWriting;
+  }
+
+  /** Show a warning about an ignored press below the outcome of the latest write. */
+  #warn(warning) {
+    if (this.#isWriting) this.#ignored = warning;
+    else this.#outcome.add(warning);
+  }
+
   #put(button) {
-    if (this.#isWriting || !this.#hasKey()) return;
+    if (!this.#mayWrite() || !this.#hasKey()) return;
     if (this.#editor.isUnchanged && this.#expiry.isKept) return this.#outcome.show("plain", "Nothing to store: you have made no change.");
     const { risk } = this.#editor;
     if (risk && !this.#outcome.confirm(button, `${risk} Put ${keyLabel(this.#target)}?`)) return;
@@ -155,7 +169,7 @@ export class Explorer {
   }
 
   #delete(button) {
-    if (this.#isWriting) return;
+    if (!this.#mayWrite()) return;
     const target = this.#target, isConditional = this.#stored && this.#editor.isConditional && !this.#updates.typeOf(target.bucket);
     const question = `Delete ${keyLabel(target)}${isConditional ? "" : ", whatever it contains now"}?`;
     if (this.#outcome.confirm(button, question)) this.#write(deleteKey(target, isConditional ? this.#stored : null));
@@ -168,7 +182,7 @@ export class Explorer {
 
   /** Send a write, read its key again and report the outcome. No other write starts meanwhile. */
   async #write(write) {
-    if (this.#isWriting || !this.#hasKey()) return;
+    if (!this.#mayWrite() || !this.#hasKey()) return;
     this.#isWriting = true;
     try {
       const before = this.#stored;
@@ -183,8 +197,10 @@ export class Explorer {
       const after = this.#stored !== before && isSameKey(write.target, this.#target) ? this.#stored : null;
       const [kind, ...sentences] = describe(write, result, before, after);
       this.#outcome.show(kind, [...sentences, failure && `The key could not be read afterwards: ${failure}`].filter(Boolean).join(" "));
+      if (this.#ignored) this.#outcome.add(this.#ignored);
     } finally {
       this.#isWriting = false;
+      this.#ignored = "";
     }
   }
 
@@ -207,13 +223,22 @@ function onSubmit(form, act) {
   });
 }
 
-/** Make a double click or a held key count as one press, even if the first press has finished. Paging may be that quick. */
-function ignoreRepeatedPresses(section) {
+/**
+ * Make a double click or a held key count as one press, even if the first press has finished. Paging may be that quick.
+ *
+ * `onIgnoredClick` is called with the button.
+ */
+function ignoreRepeatedPresses(section, onIgnoredClick) {
   const ignore = event => {
     event.preventDefault();
     event.stopPropagation();
   };
-  const onClick = event => event.detail > 1 && event.target.closest("button") && !event.target.closest("nav") && ignore(event);
+  const onClick = event => {
+    const button = event.target.closest("button");
+    if (event.detail < 2 || !button || button.closest("nav")) return;
+    ignore(event);
+    onIgnoredClick(button);
+  };
   const onKeyDown = event => event.repeat && event.key === "Enter" && event.target.tagName !== "TEXTAREA" && ignore(event);
   section.addEventListener("click", onClick, { capture: true });
   section.addEventListener("keydown", onKeyDown, { capture: true });

@@ -14,6 +14,11 @@ export class Outcome {
     this.#element.append(html(`p.${kind}`, { role: kind === "failed" || kind === "warning" ? "alert" : null }, message));
   }
 
+  /** Add a warning below the message, unless it is already there. */
+  add(warning) {
+    if (this.#element.lastChild?.textContent !== warning) this.#element.append(html("p.warning", { role: "alert" }, warning));
+  }
+
   clear() {
     this.cancelConfirmation();
     this.#element.replaceChildren();

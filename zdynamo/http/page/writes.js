@@ -2,6 +2,7 @@
 //
 // A write is {target, verb, subject, prepare}. The verb and subject name it in messages. It may also have `onDone`, a `remark` for a
 // success, and `advice` for an unknown outcome. A conditional write has `isFulfilledBy`, which checks the values of its key.
+// A write that can only extend an expiry has `isExtension`.
 // `prepare` returns {method, resource, query, headers, body}, or throws RequestError. It may read the key, but writes nothing.
 
 import { errorOf, jsonOf, messageOf, pathOf, request } from "./api.js";
@@ -40,8 +41,9 @@ function resultOf(response) {
 }
 
 /** Return the kind and the sentences of the message about a result of `send`. `before` and `after` come from `readKey`, or are null. */
-export function describe({ verb, subject, remark, advice, isFulfilledBy }, { state, reason }, before, after) {
+export function describe({ verb, subject, remark, advice, isFulfilledBy, isExtension }, { state, reason }, before, after) {
   if (state === "done") {
+    if (isExtension && after && expiryOf(after) === expiryOf(before)) return ["warning", `Unchanged: ${subject}.`, remark];
     const remains = verb === "deleted" && after?.values.length > 0 && "A concurrent write has left the value that is shown.";
     return ["done", sentence(`${verb}: ${subject}`), remains, remark];
   }
@@ -96,7 +98,7 @@ export function deleteKey(target, stored) {
 export function changeExpiry({ target, dataType }, expiry) {
   const prepare = () => ({ method: "POST", resource: dataType ? "touch" : "expire", query: { ttl_ms: expiry.ttl() } });
   const remark = dataType ? `The expiry of a ${dataType} is never shortened.` : "";
-  return { target, verb: "applied", subject: `the expiry of ${keyLabel(target)}`, prepare, remark };
+  return { target, verb: "applied", subject: `the expiry of ${keyLabel(target)}`, prepare, remark, isExtension: Boolean(dataType) };
 }
 
 /** Update a counter, set or map. `updateOf` comes from the UpdateForm. */
