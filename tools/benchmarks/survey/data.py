@@ -119,3 +119,4 @@ def delete_prefix(store: Store[Bucket], size: int) -> Iterator[Call]:
     prefix = unused_name()
     bucket.put_many(names(size, prefix))
     yield lambda _: expect(bucket.delete_prefix(prefix), size)
+    expect(bucket.keys(prefix), [])
