@@ -409,6 +409,17 @@ def test_a_second_split_replaces_the_first(page):
     assert page.inner_text("#sentence").endswith("b and d on one side and a, c and e on the other.")
 
 
+def test_an_action_that_immediately_follows_a_second_split_keeps_it(page):
+    page.select_option("#speed", "0.5")
+    press(page, "Split")
+    page.select_option("#sides", "b d | a c e")
+
+    click(page, "Split")
+    press(page, "Wait 1 s")
+
+    assert faulty_links(page) == "a-b a-d b-c b-e c-d d-e"
+
+
 @pytest.mark.parametrize("control", ["#preset", "[name=nodes]"])
 def test_the_arrow_keys_step_while_a_list_has_the_focus(page, control):
     choose(page, "quorums")

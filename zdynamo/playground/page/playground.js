@@ -115,7 +115,8 @@ function act(actionsIn, waitMs = 0) {
       kept === run.actions.length ? shown.preset : "");
     playback.stop();
     await edited;
-    playback.play(recording.steps.findIndex(step => added.length ? step.actions > kept : step.at_ms > atMs));
+    // Play from the last of the added actions, so that the next one cannot replace it.
+    playback.play(recording.steps.findIndex(step => added.length ? step.actions === kept + added.length : step.at_ms > atMs));
   });
 }
 
