@@ -27,7 +27,7 @@ from zdynamo.protocol.client import (
 class Scene:
     """A client whose nodes answer probes immediately, and data requests as `script` decides."""
 
-    def __init__(self, script):
+    def __init__(self, script, *, is_connected=True):
         self.script = script  # Returns the delay and the response for a node and a request, or None for silence.
         self.now_ms = 0
         self.lines = []
@@ -35,6 +35,10 @@ class Scene:
         self._log = CallLog()
         self._responses = []
         self._core = ClientCore([A], client=CLIENT, reports_calls=True)
+        if is_connected:
+            self.connect()
+
+    def connect(self):
         for event in (Answered(A, topology(question(1), A, B, C)), *map(Connected, (A, B, C))):
             self.step(event)
 
@@ -86,6 +90,18 @@ def test_a_slow_call_is_reported_with_its_bucket_and_attempt():
             "suppressed": 0,
         }
     ]
+
+
+@pytest.mark.parametrize(("connecting_ms", "is_reported"), [(260, False), (1_500, True)])
+def test_a_first_call_has_time_to_connect_to_a_distant_cluster(connecting_ms, is_reported):
+    scene = Scene(delaying(a=80, b=80, c=80), is_connected=False)
+    put = scene.submit(PUT, deadline_ms=5_000)
+    scene.run(connecting_ms)
+
+    scene.connect()
+    scene.run(1_000)
+
+    assert (type(scene.outcomes[put]), bool(scene.lines)) == (Done, is_reported)
 
 
 def test_a_slow_node_is_named_although_a_hedge_has_made_the_call_fast():

@@ -15,6 +15,8 @@ from zdynamo.client.engine.routing import Link
 from zdynamo.client.engine.timers import Timers
 from zdynamo.protocol.client import ClientAnswer, Overloaded, Refused, Stale
 
+UNSENT_FACTOR = 4  # Multiplies the limit for a call's whole duration, because connecting takes several round trips.
+
 
 class SlowCalls:
     """Reports calls that access keys. A call or an attempt is slow after `HealthMonitor.silence_ms`."""
@@ -32,7 +34,7 @@ class SlowCalls:
         report = Report(call, CLIENT_OUTCOME_NAMES.get(type(outcome), "unexpected"), duration_ms, _is_failure(outcome))
         # Flow control lets bulk work queue at the nodes, so its duration shows no fault.
         is_bulk = call.is_tracked or (call.batch and len(call.batch.requests) > BATCH_MAX)
-        if report.has_failed or (duration_ms >= self._health.silence_ms and not is_bulk):
+        if report.has_failed or (not is_bulk and self._is_slow(call, duration_ms, now_ms)):
             return [report]
         if unanswered := [attempt for attempt in call.attempts if attempt.is_pending]:
             self._postponed[call.id] = report
@@ -46,6 +48,10 @@ class SlowCalls:
     def on_timer(self, report: Report) -> list[Effect]:
         self._postponed.pop(report.call.id, None)
         return [report] if any(attempt.is_pending for attempt in report.call.attempts) else []
+
+    def _is_slow(self, call: Call[Any], duration_ms: int, now_ms: int) -> bool:
+        since_sent_ms = now_ms - call.attempts[0].sent_at_ms if call.attempts else 0
+        return since_sent_ms >= self._health.silence_ms or duration_ms >= UNSENT_FACTOR * self._health.silence_ms
 
 
 def _is_failure(outcome: Outcome) -> bool:
