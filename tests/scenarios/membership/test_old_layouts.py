@@ -268,3 +268,14 @@ def test_with_two_replicas_a_copy_from_during_a_removal_revives_no_key():
     sim.run(5_000)
 
     assert values(sim, beside="a") == {None}
+
+
+@pytest.mark.parametrize("joining", ["b", "bc"])
+def test_linearizable_keys_stay_available_during_the_first_join(joining):
+    sim = start()
+    begin_join(sim, joining)
+
+    stock(sim, "new")
+
+    assert values(sim, "stock", beside="a") == {"new"}
+    assert layout_of(sim, "a").step == "taking"
