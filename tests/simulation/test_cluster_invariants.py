@@ -258,3 +258,14 @@ def test_a_tree_that_had_to_be_repaired_is_detected() -> None:
     simulation.note("a", LogEvent("tree.rebuilding", {}))
 
     assert found(cluster_invariants.trees_match, simulation) == ["trees-match"]
+
+
+def test_a_blocked_rebalance_excuses_only_the_rounds_that_await_the_next_layout():
+    simulation = cluster()
+    simulation.nodes["a"].node.replica.partitions.give_up_rounds()
+    simulation.nodes["b"].node.replica.partitions.mark_rounds(lost=True)
+
+    usual, blocked = (cluster_invariants.settled(simulation, may_be_blocked=each) for each in (False, True))
+
+    assert [each.description[0] for each in usual] == ["a", "b"]
+    assert [each.description[0] for each in blocked] == ["b"]
