@@ -267,5 +267,5 @@ def test_a_blocked_rebalance_excuses_only_the_rounds_that_await_the_next_layout(
 
     usual, blocked = (cluster_invariants.settled(simulation, may_be_blocked=each) for each in (False, True))
 
-    assert [each.description[0] for each in usual] == ["a", "b"]
-    assert [each.description[0] for each in blocked] == ["b"]
+    assert [each.what[0] for each in usual] == ["a", "b"]
+    assert [each.what[0] for each in blocked] == ["b"]
