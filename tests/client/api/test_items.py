@@ -33,7 +33,8 @@ class Point:
 @pytest.fixture(params=["pages with values", "pages without values"])
 def db(request, zdynamo_simulation, monkeypatch):
     if request.param == "pages without values":  # As from nodes of 0.12.
-        monkeypatch.setattr(listing, "FOUND_BYTES", 0)
+        monkeypatch.setattr(listing, "FOUND_BYTES_MIN", 0)
+        monkeypatch.setattr(listing, "FOUND_BYTES_MAX", 0)
     return zdynamo_simulation.client()
 
 
@@ -97,7 +98,7 @@ def test_a_typed_handle_names_a_value_that_does_not_fit_and_continues(db):
 
 @pytest.mark.slow
 def test_values_that_exceed_a_page_are_returned_by_both_clients(zdynamo_cluster):
-    values = {b"small": b"v", b"large": bytes(listing.FOUND_BYTES + 1)}
+    values = {b"small": b"v", b"large": bytes(listing.FOUND_BYTES_MAX + 1)}
     db = zdynamo_cluster.client()
     db.put_many(values)
 

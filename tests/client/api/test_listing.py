@@ -5,10 +5,10 @@ from msgspec.structs import replace
 from support.nodes import PARTITIONS, layout_of
 from support.topologies import topology
 
-from zdynamo.client.api.listing import FOUND_BYTES, Listing, PartitionListing
+from zdynamo.client.api.listing import FOUND_BYTES_MAX, FOUND_BYTES_MIN, Listing, PageValues, PartitionListing
 from zdynamo.client.engine.outcomes import DeadlinePassed
 from zdynamo.errors import Malformed, Refused, RequestError
-from zdynamo.protocol.client import GROUP, Found, KeysListed
+from zdynamo.protocol.client import GROUP, Found, KeysListed, ListKeys
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
 
 CLUSTER = topology(layout=replace(layout_of("abc"), buckets=(ClusterBucket(Bucket("shop"), grouped=True),)))
@@ -60,9 +60,28 @@ def test_a_page_that_times_out_with_values_is_fetched_once_more_without_them():
     first.read([timeout])
     second = listing.fetch()
 
-    assert [fetch.requests[0].found_bytes for fetch in (first, second)] == [FOUND_BYTES, 0]
+    assert [fetch.requests[0].found_bytes for fetch in (first, second)] == [FOUND_BYTES_MIN, 0]
     with pytest.raises(RequestError):
         second.read([timeout])
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_ms", "expected"),
+    [
+        (50, [FOUND_BYTES_MIN] * 4),
+        (10**6, [FOUND_BYTES_MIN, 4 * FOUND_BYTES_MIN, 16 * FOUND_BYTES_MIN, FOUND_BYTES_MAX]),
+    ],
+)
+def test_the_allowance_for_values_grows_in_steps_and_only_on_a_fast_link(bytes_per_ms, expected):
+    values, allowances, now_ms = PageValues(is_enabled=True), [], 0
+
+    for _ in expected:
+        (request,) = values.request([ListKeys(bytes(16), "", 0, "shop", 0)], now_ms)
+        allowances.append(request.found_bytes)
+        now_ms += request.found_bytes // bytes_per_ms
+        values.on_outcomes([KeysListed(bytes(16), (bytes(request.found_bytes),), b"", more=False)], now_ms)
+
+    assert allowances == expected
 
 
 @pytest.mark.parametrize(("key_hash", "partition"), [(0, 0), (2**63, PARTITIONS // 2), (2**64 - 1, PARTITIONS - 1)])
