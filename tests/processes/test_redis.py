@@ -105,3 +105,28 @@ def test_a_gateway_creates_the_buckets_and_serves_redis_from_several_workers(tmp
     assert metrics[INCREMENTS] == "6.0"
     assert gateway.returncode == 0
     assert not any(worker.is_running() for worker in workers)
+
+
+REPORT_IMPORTS = """
+import sys, threading
+from zdynamo.cli.main import run
+
+def report(event, arguments):
+    if event == "import" and arguments[0] == "zdynamo.client.blocking":
+        print(threading.current_thread().name, flush=True)
+
+sys.addaudithook(report)
+run()
+"""
+
+
+def test_a_gateway_imports_the_client_in_its_main_thread():
+    """Two threads that import one package can find it partly initialized, which would end the gateway."""
+    port = free_ports(1)
+    command = [sys.executable, "-c", REPORT_IMPORTS, "gateway", f"--seed=127.0.0.1:{port + 1}", f"--port={port}"]
+
+    with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True) as gateway:
+        importer = gateway.stdout.readline()
+        gateway.terminate()
+
+    assert importer == "MainThread\n"

@@ -2,7 +2,6 @@
 
 import os
 import select
-import time
 from contextlib import ExitStack
 from threading import Thread
 from typing import TYPE_CHECKING, Annotated
@@ -11,14 +10,13 @@ import typer
 
 from zdynamo.cli.commands.start import LogJson, LogLevel, RedisGateways, RedisPort
 from zdynamo.console import as_usage
-from zdynamo.errors import ConfigError, RequestError
+from zdynamo.errors import ConfigError
 from zdynamo.parsing.values import parse_list
 from zdynamo.system.addresses import joined
 from zdynamo.system.processes import raise_file_limit, signals
 
 if TYPE_CHECKING:
     from zdynamo.gateway.settings import GatewaySettings
-    from zdynamo.server.log import Log
 
 DEFAULT_PORT = 7480
 FLAGS = {
@@ -28,7 +26,6 @@ FLAGS = {
     "redis.gateways": "--redis-gateway",
 }
 LOG_PREFIXES = {"http": "gateway", "redis": "redis"}  # As in the event gateway.started.
-NOTE_SECONDS = 2.0  # Delay before unresponsive seeds are logged and retried.
 
 
 def gateway(
@@ -108,6 +105,7 @@ def gateway(
 def _serve(settings: "GatewaySettings", host: str, port: int, redis_port: int | None, count: int) -> None:
     """Listen on the ports, and supervise `count` workers on each until a termination signal arrives."""
     from zdynamo.cli.gateways import plan_workers
+    from zdynamo.cli.seeds import wait_for_seeds
     from zdynamo.server.log import Log
     from zdynamo.server.supervisor import Supervisor, listen, supervise
 
@@ -116,7 +114,7 @@ def _serve(settings: "GatewaySettings", host: str, port: int, redis_port: int | 
         if redis_port:
             sockets["redis"] = stack.enter_context(listen("--host", host, "--redis-port", redis_port, is_redis=True))
         served_by, wake = settings.served_by, signals()
-        Thread(target=_wait_for_seeds, args=(list(settings.members), Log(served_by)), name="seeds", daemon=True).start()
+        Thread(target=wait_for_seeds, args=(list(settings.members), Log(served_by)), name="seeds", daemon=True).start()
         log = Log(served_by)
         workers = [
             Supervisor(LOG_PREFIXES[protocol], program, sockets[protocol], log)
@@ -131,19 +129,3 @@ def _items(texts: list[str], option: str) -> list[str]:
     if not all(map(parse_list, texts)):
         raise typer.BadParameter("must not be empty: pass a value, or omit the option", param_hint=option)
     return parse_list(*texts)
-
-
-def _wait_for_seeds(seeds: list[str], log: "Log") -> None:
-    """Poll the seeds until one responds, logging each failure. Until then, workers only return 503."""
-    from zdynamo.client import Client
-
-    started = time.monotonic()
-    with Client(*seeds) as client:
-        while True:
-            try:
-                client.topology()
-                return
-            except RequestError as error:
-                time.sleep(NOTE_SECONDS)
-                for_ms = round((time.monotonic() - started) * 1000)
-                log.note("warning", "seeds.unanswered", {"seeds": seeds, "for_ms": for_ms, "reason": str(error)})
