@@ -13,9 +13,11 @@ from zdynamo.cli.main import SECTIONS, app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
 COMMON_MIN = 4  # An option that is identical in this many commands is described once.
+BORROWED_MIN = 4  # A command links to an earlier one that describes this many of its options.
 EXAMPLE = "Example: "
 ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
 MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|\*")
+DEFAULT = re.compile(r" +\[(default: \w+)\]$")
 RANGE = re.compile(r"(-?\d+)<=x<=(\d+)")
 
 HEAD = """\
@@ -41,10 +43,11 @@ def markdown() -> str:
     assert len(set(map(short_name, common))) == len(common), "two common options have the same name"
 
     blocks = [HEAD, index(), "## Common options", "Each command below names those that it accepts.", table(common)]
+    tables: dict[str, list[Option]] = {}
     for title, section in sections.items():
         blocks.append(f"## {title}")
         for name, command in section.items():
-            blocks += command_blocks(name, command, common)
+            blocks += command_blocks(name, command, common, tables)
     return "\n\n".join(blocks) + "\n"
 
 
@@ -64,19 +67,42 @@ def options(command: Any) -> list[Option]:
     return [record for parameter in command.params if (record := parameter.get_help_record(context))]
 
 
-def command_blocks(name: str, command: Any, common: list[Option]) -> Iterator[str]:
-    """Yield the heading, usage, description, options and examples of a command."""
+def command_blocks(name: str, command: Any, common: list[Option], tables: dict[str, list[Option]]) -> Iterator[str]:
+    """Yield the heading, usage, description, options and examples of a command.
+
+    `tables` has the options that each earlier command describes, and receives those of this one.
+    """
     usage = " ".join(command.collect_usage_pieces(typer.Context(command)))
     paragraphs = [" ".join(paragraph.split()) for paragraph in command.help.split("\n\n")]
     yield f"### {name}"
     yield f"```\nzdynamo {name} {re.sub('[{}]', '', usage)}\n```"
     yield from (prose(paragraph) for paragraph in paragraphs if not paragraph.startswith(EXAMPLE))
-    if own := [option for option in options(command) if option not in common]:
-        yield table(own)
-    if shared := [f"`{short_name(option)}`" for option in options(command) if option in common]:
+    own = [option for option in options(command) if not common_name(option, common)]
+    lender = max(tables, key=lambda earlier: len(set(own) & set(tables[earlier])), default="")
+    borrowed = [option for option in own if option in tables.get(lender, [])]
+    if len(borrowed) < BORROWED_MIN:
+        borrowed = []
+    tables[name] = [option for option in own if option not in borrowed]
+    if tables[name]:
+        yield table(tables[name])
+    if borrowed:
+        names = ", ".join(f"`{spelling}`" for spelling, _ in borrowed)
+        yield f"Options as for [`{lender}`](#{lender.replace(' ', '-')}): {names}."
+    if shared := [listed for option in options(command) if (listed := common_name(option, common))]:
         yield f"[Common options](#common-options): {', '.join(shared)}."
     if examples := [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]:
         yield "```sh\n" + ALTERNATIVE.sub(r"\n# \1:\n", "\n".join(examples)) + "\n```"
+
+
+def common_name(option: Option, common: list[Option]) -> str:
+    """Return the name of a common option, with its default if only that differs. Otherwise, return an empty string."""
+    if option in common:
+        return f"`{short_name(option)}`"
+    default = DEFAULT.search(option[1])
+    others = [(spelling, DEFAULT.sub("", text)) for spelling, text in common]
+    if default and (option[0], DEFAULT.sub("", option[1])) in others:
+        return f"`{short_name(option)}` ({default[1]})"
+    return ""
 
 
 def short_name(option: Option) -> str:

@@ -22,8 +22,10 @@ WIDTH = 100  # A longer signature has one parameter per line.
 INDEX_MIN = 8  # A class with this many methods starts with an index of them.
 # These items of `Client.get` and `Client.put` are described once. A method repeats one only if its text differs.
 COMMON = ("key", "bucket", "r", "w", "pr", "pw", "resolver", "ttl_ms", "deadline_ms", "RequestError")
+REPEATED_MIN = 18  # A description of this many words appears once, and later methods link to it.
 SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n*    .*)+)", re.MULTILINE)
 ITEM = re.compile(r"^(\S[^:\n]*): ", re.MULTILINE)
+LIST_ITEM = re.compile(r"^(- `\w+`: ).*", re.MULTILINE)
 
 HEAD = """\
 # Python API
@@ -47,7 +49,8 @@ This page is generated from the docstrings, which `help(zdynamo.Client)` also sh
 COMMON_INTRODUCTION = """\
 ## Common arguments and errors
 
-These descriptions apply unless a method gives its own. Any call that sends a request can raise `RequestError`."""
+These types and descriptions apply unless a method gives its own. Any call that sends a request can raise
+`RequestError`."""
 RESULTS = (
     "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md).\n"
     "The entries of `slowlog` have the [fields of its JSON output](cli-output.md#json-output)."
@@ -94,15 +97,19 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
 
 def markdown() -> str:
     """Render the reference page."""
-    blocks = [HEAD, COMMON_INTRODUCTION, "\n".join(common_items())]
+    common = "\n".join(common_items())
+    for name, kind in common_types().items():
+        common = common.replace(f"- `{name}`:", f"- `{name}` (`{kind}`):")
+    blocks = [HEAD, COMMON_INTRODUCTION, common]
     rendered = set[object]()
+    homes: dict[str, str] = {}
     for title, (introduction, contents) in SECTIONS.items():
         blocks += [f"## {title}", introduction]
         for each in contents:
             if each is errors:
                 blocks.append(exception_table())
             elif inspect.isclass(each):
-                blocks += class_blocks(each, rendered)
+                blocks += class_blocks(each, rendered, homes)
             else:
                 blocks += [f"### {each.__name__}", signature(each.__name__, each), docstring(each)]
     return "\n\n".join(filter(None, blocks)) + "\n"
@@ -119,6 +126,13 @@ def common_items() -> list[str]:
     return [described[name] for name in COMMON]
 
 
+@cache
+def common_types() -> dict[str, str]:
+    """Return the types of the parameters in `COMMON`, by name."""
+    types = parameter_types(zdynamo.Client.put) | parameter_types(zdynamo.Client.get)
+    return {name: types[name] for name in COMMON if name in types}
+
+
 def exception_table() -> str:
     rows = [
         f"| `{name}` | `{kind.__bases__[0].__name__}` | {one_line(docstring(kind))} |"
@@ -128,7 +142,7 @@ def exception_table() -> str:
     return "\n".join(["| Exception | Base class | Meaning |", "|---|---|---|", *rows])
 
 
-def class_blocks(kind: Any, rendered: set[object]) -> Iterator[str]:
+def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Iterator[str]:
     """Yield the documentation of a class and of its members that are not in `rendered`, and add those members."""
     members = {name: each for name, each in members_of(kind).items() if inspect.unwrap(each) not in rendered}
     rendered.update(map(inspect.unwrap, members.values()))
@@ -148,7 +162,30 @@ def class_blocks(kind: Any, rendered: set[object]) -> Iterator[str]:
         links = [f"[`{name}`](#{kind.__name__.lower()}{name})" for name in methods]
         yield f"**Methods:** {', '.join(links)}."
     for name, method in methods.items():
-        yield from (f"#### {kind.__name__}.{name}", signature(name, method), docstring(method))
+        title = f"{kind.__name__}.{name}"
+        yield f"#### {title}"
+        yield signature(name, method, is_abridged=kind is zdynamo.AsyncClient and has_client_parameters(name, method))
+        yield link_repeated(docstring(method), title, homes)
+
+
+def has_client_parameters(name: str, method: Any) -> bool:
+    """Return True if a method has parameters, and they are those of its namesake in `Client`."""
+    own, namesake = (parameters_of(each) for each in (method, getattr(zdynamo.Client, name)))
+    return bool(own) and own == namesake
+
+
+def link_repeated(text: str, title: str, homes: dict[str, str]) -> str:
+    """Replace a method's description, or its list items, with links to the earlier methods that have the same text.
+
+    `homes` maps each text to the link to its first method, and receives the texts of this one.
+    """
+    link = f"[`{title}`](#{title.replace('.', '').lower()})"
+
+    def once(part: str, start: str) -> str:
+        is_repeated = len(part.split()) >= REPEATED_MIN and homes.setdefault(part, link) != link
+        return f"{start}As for {homes[part]}." if is_repeated else part
+
+    return LIST_ITEM.sub(lambda match: once(match[0], match[1]), once(text, ""))
 
 
 def members_of(kind: Any) -> dict[str, Any]:
@@ -179,23 +216,34 @@ def attribute(name: str, member: Any) -> str:
     return "| " + " | ".join(cell.replace("|", "\\|") for cell in cells) + " |"
 
 
-def signature(name: str, function: Any) -> str:
-    """Format a signature with the type names of the source, because evaluated annotations lose their aliases."""
-    node = definition(inspect.getsource(function))
-    types = {each.arg: annotation(each.annotation) for each in ast.walk(node.args) if isinstance(each, ast.arg)}
-    parameters = [
-        each.replace(annotation=Verbatim(types[each.name]))
+def parameter_types(function: Any) -> dict[str, str]:
+    """Return the parameters' types as the source names them, because evaluated annotations lose their aliases."""
+    arguments = definition(inspect.getsource(function)).args
+    return {each.arg: annotation(each.annotation) for each in ast.walk(arguments) if isinstance(each, ast.arg)}
+
+
+def parameters_of(function: Any) -> list[inspect.Parameter]:
+    """Return the parameters of a function, without `self` and without the types that `common_types` states."""
+    types = parameter_types(function)
+    own = {name: Verbatim(kind) for name, kind in types.items() if kind != common_types().get(name)}
+    return [
+        each.replace(annotation=own.get(each.name, each.empty))
         for each in inspect.signature(function).parameters.values()
         if each.name != "self"
     ]
+
+
+def signature(name: str, function: Any, *, is_abridged: bool = False) -> str:
+    """Format a signature. If it is abridged, an ellipsis replaces its parameters."""
+    node = definition(inspect.getsource(function))
     result = node.returns
     if hasattr(function, "__wrapped__"):  # An operation returns `Call[T]` or `StepsTo[T]`, and its method `T`.
         result = result.slice
     arrow = f" -> {annotation(result)}" if result and node.name != "__init__" else ""
     start = f"async {name}" if isinstance(node, ast.AsyncFunctionDef) else name
-    listed = str(inspect.Signature(parameters))
+    listed = "(...)" if is_abridged else str(inspect.Signature(parameters_of(function)))
     if len(start + listed + arrow) > WIDTH:
-        lines = re.split(r", (?=[*/]|\w+: )", listed[1:-1])
+        lines = re.split(r", (?![^\[]*\])(?=[*/]|\w+(?:[:=,]|$))", listed[1:-1])
         listed = "(\n" + "".join(f"    {line},\n" for line in lines) + ")"
     return code(start + listed + arrow)
 
