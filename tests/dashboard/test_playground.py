@@ -97,6 +97,7 @@ def desktop(browser, url):
 def page(desktop, url):
     """Provide a page that shows free play. It must log no error, and load nothing from elsewhere."""
     desktop.page.wait_for_selector(IDLE)
+    desktop.page.evaluate("document.querySelector('#request-form').reset()")  # An earlier test may have typed in it.
     choose(desktop.page, "")
     yield desktop.page
     assert desktop.problems == []

@@ -159,7 +159,7 @@ function showSetup(setup) {
   write.value = writes[0];
   setText(write, writes[0] === "put" ? "Put" : "Add");
   remove.hidden = !writes.includes("remove");
-  if (setup.bucket === "counter" && value.value === value.defaultValue) value.value = "1";
+  value.defaultValue = setup.bucket === "counter" ? "1" : "milk";  // Shown until the reader types a value.
 }
 
 /** List the ways to divide the nodes in two, as in "a b | c d e", with the most even first. */
