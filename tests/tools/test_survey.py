@@ -117,8 +117,8 @@ def test_a_trial_run_measures_every_row_on_every_system():
     assert measured.problems == []
     assert [result.label for result in measured.results] == labels_of("*:2")
     assert measured.versions[survey.BASELINE] == full_version(PREVIOUS)
-    for result in measured.results:
-        assert result.costs.keys() == {survey.OURS, survey.BASELINE, result.peer} - {""}
+    for result, row in zip(measured.results, select_rows(["*:2"]), strict=True):
+        assert result.costs.keys() == {survey.OURS, survey.BASELINE if row.has_baseline else "", result.peer} - {""}
         assert all(cost.cpu > 0 and cost.wait > 0 for [cost] in result.costs.values())
     assert set(psutil.Process().children(recursive=True)) <= children
 
