@@ -2,10 +2,11 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import PARTITIONS, LoneNode, layout_changing, sent, view
+from support.nodes import PARTITIONS, LoneNode, layout_changing, layout_owned_by, sent, view
 
-from zdynamo.core.events import Tick
+from zdynamo.core.events import Tick, ViewChanged
 from zdynamo.core.transfer.progress import SpaceCheck, StallCheck
+from zdynamo.protocol.cluster import LayoutMember
 from zdynamo.protocol.layouts import LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import Table
 
@@ -82,3 +83,20 @@ def test_a_sole_owner_reports_the_moving_partitions_that_it_has_yet_to_recover(i
     ((_, status),) = sent(node.receive("b", LayoutStatusRequest(joining.number)), LayoutStatusResponse)
 
     assert status.lacking == lacking
+
+
+def test_a_member_that_has_given_up_its_rounds_stays_droppable_until_the_next_layout():
+    owners = layout_owned_by(*["bc"] * PARTITIONS)
+    layout = replace(owners, members=(*owners.members, LayoutMember("d", "", 1)))
+    node = LoneNode(view("d", layout=layout))
+
+    def is_droppable():
+        ((_, status),) = sent(node.receive("b", LayoutStatusRequest(1)), LayoutStatusResponse)
+        return status.is_stalled and not status.hints
+
+    before = is_droppable()
+    node.node.replica.partitions.give_up_rounds()
+    given_up = is_droppable()
+    node.step(ViewChanged(view("d", number=2, layout=replace(layout, number=2))))
+
+    assert (before, given_up, is_droppable()) == (False, True, False)
