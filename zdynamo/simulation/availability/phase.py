@@ -32,7 +32,7 @@ from zdynamo.simulation.availability.probes import (
     Probe,
     Probes,
 )
-from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.availability.quorums import has_quorum, hides_bridge
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation, text
 from zdynamo.simulation.checks.cluster_invariants import Audit
@@ -198,10 +198,12 @@ class AvailabilityPhase:
         simulation = self._simulation
         partition = partition_of(probe.bucket.encode(), probe.key, simulation.partitions)
         owners = cluster_invariants.owners_by_partition(simulation)[partition]
-        reached = filter(client.reaches, sorted(simulation.nodes))
+        reached = list(filter(client.reaches, sorted(simulation.nodes)))
         can_serve = partial(has_quorum, simulation, without=self._without_data, leaving=self._faults.leaving)
         coordinators = [name for name in reached if can_serve(name, owners, probe.quorum)]
         if simulation.time_ms < self._restarting_until_ms:  # [exemption: power-returns]
+            coordinators = []
+        if hides_bridge(simulation, owners, reached, coordinators):  # [exemption: slow-bridge]
             coordinators = []
         if coordinators:
             self.counts[f"available {kind}"] += 1
