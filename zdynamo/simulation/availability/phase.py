@@ -203,7 +203,8 @@ class AvailabilityPhase:
         coordinators = [name for name in reached if can_serve(name, owners, probe.quorum)]
         if simulation.time_ms < self._restarting_until_ms:  # [exemption: power-returns]
             coordinators = []
-        if hides_bridge(simulation, owners, reached, coordinators):  # [exemption: slow-bridge]
+        # [exemption: slow-bridge]
+        if probe.quorum == "update" and hides_bridge(simulation, owners, reached, coordinators):
             coordinators = []
         if coordinators:
             self.counts[f"available {kind}"] += 1
