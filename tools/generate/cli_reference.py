@@ -12,8 +12,9 @@ import typer
 from zdynamo.cli.main import SECTIONS, app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
-COMMON_MIN = 4  # An option that is identical in this many commands is described once.
+COMMON_MIN = 3  # An option that is identical in this many commands is described once.
 BORROWED_MIN = 4  # A command links to an earlier one that describes this many of its options.
+USUAL = ("`--node`", "`--timeout-ms`", "`--json`")  # A command that accepts all of these does not name them.
 EXAMPLE = "Example: "
 ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
 MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|\*")
@@ -42,7 +43,7 @@ def markdown() -> str:
     common = [option for option, count in uses.items() if count >= COMMON_MIN]
     assert len(set(map(short_name, common))) == len(common), "two common options have the same name"
 
-    blocks = [HEAD, index(), "## Common options", "Each command below names those that it accepts.", table(common)]
+    blocks = [HEAD, index(), "## Common options", common_introduction(commands, common), table(common)]
     tables: dict[str, list[Option]] = {}
     for title, section in sections.items():
         blocks.append(f"## {title}")
@@ -54,6 +55,21 @@ def markdown() -> str:
 def index() -> str:
     links = {title: ", ".join(f"[`{name}`](#{name})" for name in names) for title, names in SECTIONS.items()}
     return "\n".join(["| Purpose | Commands |", "|---|---|", *(f"| {title} | {links[title]} |" for title in links)])
+
+
+def common_introduction(commands: dict[str, Any], common: list[Option]) -> str:
+    """State which commands accept the options in `USUAL`."""
+    leaves = {name: command for name, command in commands.items() if not hasattr(command, "commands")}
+    exceptions = ", ".join(f"`{name}`" for name, command in leaves.items() if not has_usual_options(command, common))
+    return (
+        f"Each command names the common options that it accepts. All commands also accept {', '.join(USUAL[:-1])} and "
+        f"{USUAL[-1]}, except the following, which accept only the options that they name: {exceptions}."
+    )
+
+
+def has_usual_options(command: Any, common: list[Option]) -> bool:
+    """Return True if a command accepts every option in `USUAL`, with any default."""
+    return set(USUAL) <= {common_name(option, common).partition(" ")[0] for option in options(command)}
 
 
 def with_subcommands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
@@ -75,7 +91,8 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
     usage = " ".join(command.collect_usage_pieces(typer.Context(command)))
     paragraphs = [" ".join(paragraph.split()) for paragraph in command.help.split("\n\n")]
     yield f"### {name}"
-    yield f"```\nzdynamo {name} {re.sub('[{}]', '', usage)}\n```"
+    if usage != "[OPTIONS]":  # That usage would only repeat the heading.
+        yield f"```\nzdynamo {name} {re.sub('[{}]', '', usage)}\n```"
     yield from (prose(paragraph) for paragraph in paragraphs if not paragraph.startswith(EXAMPLE))
     own = [option for option in options(command) if not common_name(option, common)]
     lender = max(tables, key=lambda earlier: len(set(own) & set(tables[earlier])), default="")
@@ -88,7 +105,9 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
     if borrowed:
         names = ", ".join(f"`{spelling}`" for spelling, _ in borrowed)
         yield f"Options as for [`{lender}`](#{lender.replace(' ', '-')}): {names}."
-    if shared := [listed for option in options(command) if (listed := common_name(option, common))]:
+    implied = USUAL if has_usual_options(command, common) else ()
+    names_of_common = (common_name(option, common) for option in options(command))
+    if shared := [listed for listed in names_of_common if listed and listed not in implied]:
         yield f"[Common options](#common-options): {', '.join(shared)}."
     if examples := [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]:
         yield "```sh\n" + ALTERNATIVE.sub(r"\n# \1:\n", "\n".join(examples)) + "\n```"

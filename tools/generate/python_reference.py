@@ -26,6 +26,10 @@ REPEATED_MIN = 18  # A description of this many words appears once, and later me
 SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n*    .*)+)", re.MULTILINE)
 ITEM = re.compile(r"^(\S[^:\n]*): ", re.MULTILINE)
 LIST_ITEM = re.compile(r"^(- `\w+`: ).*", re.MULTILINE)
+DEFAULT = re.compile(r" Defaults to [^.]+\.$")
+# The introduction of an asynchronous class states these references once, for all its methods.
+SEE_NAMESAKE = re.compile(r" See `Client\.\w+` for the arguments and errors\.")
+LIKE_NAMESAKE = re.compile(r"[^.]+, like `Lock\.\w+`\.")
 
 HEAD = """\
 # Python API
@@ -49,7 +53,7 @@ This page is generated from the docstrings, which `help(zdynamo.Client)` also sh
 COMMON_INTRODUCTION = """\
 ## Common arguments and errors
 
-These types and descriptions apply unless a method gives its own. Any call that sends a request can raise
+These types, descriptions and defaults apply unless a method gives its own. Any call that sends a request can raise
 `RequestError`."""
 RESULTS = (
     "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md).\n"
@@ -66,7 +70,8 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
         [zdynamo.Value, zdynamo.Range, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus, Report, Setting],
     ),
     "Locks": (
-        "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",
+        "`AsyncLock` has the attributes of `Lock`, and its methods as coroutines. It lists only those that differ.\n"
+        "The [guide](../guide/linearizable.md#locks) has examples.",
         [zdynamo.Lock, zdynamo.AsyncLock, zdynamo.LockHolder],
     ),
     "Watches": (
@@ -158,6 +163,12 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
     if futures := [f"`{name}`" for name in methods if name.startswith("submit_")]:
         yield f"These methods take the arguments of their namesakes, and return a future: {', '.join(futures)}."
     methods = {name: each for name, each in methods.items() if not name.startswith("submit_")}
+    methods = {name: each for name, each in methods.items() if not LIKE_NAMESAKE.fullmatch(docstring(each))}
+    if kind is testkit.SimulatedCluster:
+        shared = [name for name, each in methods.items() if is_like_in_process(name, each)]
+        links = [f"[`{name}`](#inprocesscluster{name})" for name in shared]
+        yield f"**Methods as in `InProcessCluster`:** {', '.join(links)}."
+        methods = {name: each for name, each in methods.items() if name not in shared}
     if len(methods) >= INDEX_MIN:
         links = [f"[`{name}`](#{kind.__name__.lower()}{name})" for name in methods]
         yield f"**Methods:** {', '.join(links)}."
@@ -165,7 +176,15 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
         title = f"{kind.__name__}.{name}"
         yield f"#### {title}"
         yield signature(name, method, is_abridged=kind is zdynamo.AsyncClient and has_client_parameters(name, method))
-        yield link_repeated(docstring(method), title, homes)
+        yield link_repeated(SEE_NAMESAKE.sub("", docstring(method)), title, homes)
+
+
+def is_like_in_process(name: str, method: Any) -> bool:
+    """Return True if `InProcessCluster` has a method with the same name, signature and docstring."""
+    namesake = getattr(InProcessCluster, name, None)
+    if namesake is None:
+        return False
+    return signature(name, method) == signature(name, namesake) and docstring(method) == docstring(namesake)
 
 
 def has_client_parameters(name: str, method: Any) -> bool:
@@ -276,10 +295,16 @@ def section(title: str, body: str) -> str:
         return f"**Example:**\n\n{code(body)}"
     if title in ("Returns", "Yields"):
         return f"**{title}:** {one_line(body)}"
-    items = [item for item in list_items(body).values() if item not in common_items()]
+    items = [omit_default(name, item) for name, item in list_items(body).items() if item not in common_items()]
     if not items:
         return ""
     return "\n".join([f"**{'Arguments' if title == 'Args' else title}:**\n", *items])
+
+
+def omit_default(name: str, item: str) -> str:
+    """Remove the last sentence of a list item if it states the same default as the common item of that name."""
+    common = dict(zip(COMMON, common_items(), strict=True)).get(name, "")
+    return DEFAULT.sub(lambda match: "" if common.endswith(match[0]) else match[0], item)
 
 
 def list_items(body: str) -> dict[str, str]:
