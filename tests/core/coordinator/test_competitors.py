@@ -307,3 +307,17 @@ def test_a_delete_does_not_wait_for_a_first_owner_that_has_just_been_late():
     wait(node, 150)
 
     assert sent(node.submit(delete(2)), FetchReplica)
+
+
+@pytest.mark.parametrize(
+    ("round_trips_ms", "expected"),
+    [((1, 1, 1), ["a"]), ((1, 1, 50), ["a"]), ((1, 50, 50, 50), []), ((1, 1, 600), []), ((1, 600, 1), ["a"])],
+    ids=["fast", "one delayed ping", "three delayed pings", "one slow ping", "recovered"],
+)
+def test_a_delete_skips_a_first_owner_whose_pings_are_slow(round_trips_ms, expected):
+    node = second_owner()
+    for round_trip_ms in round_trips_ms:
+        node.monotonic_ms += round_trip_ms
+        node.receive_clock("a", WALL_MS, round_trip_ms=round_trip_ms)
+
+    assert forwarded_to(node.submit(delete())) == expected

@@ -101,8 +101,11 @@ class RoundTrips(Component):
         return max(0, excess_ms - 2 * delays_ms[needed - 1]) if 0 < needed <= len(delays_ms) else 0
 
     def is_delayed(self, peer: NodeId) -> bool:
-        """Return True if all recent pings of a peer took much longer than its distance explains."""
-        return self.far_ms.get(peer, 0) > near_limit_ms(self.usual_ms(peer))
+        """Return True if a peer's latest ping was slow, or all recent ones took longer than its distance explains.
+
+        One slow ping suffices, because confirming it takes two more slow round trips.
+        """
+        return self.delay_ms(peer) > self._slow_ms or self.far_ms.get(peer, 0) > near_limit_ms(self.usual_ms(peer))
 
     def delay_ms(self, peer: NodeId) -> int:
         """Return the part of a peer's latest ping that its distance does not explain."""
