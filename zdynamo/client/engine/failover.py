@@ -84,9 +84,9 @@ class Failover:
         """Return the earliest time at which a call that is sent to `link` now may need a decision."""
         wait_ms = call.timeout_ms
         if call.policy.is_comparable and not (call.attempts and call.is_hedged):  # Saves new calls a function call.
-            request_type = type(call.request)
-            fastest_ms = self._health.fastest_ms.get(request_type, link.presumed_ms)
-            peak_ms = link.peaks_ms.get(request_type, fastest_ms)
+            latency_class = call.policy.latency_class
+            fastest_ms = self._health.fastest_ms.get(latency_class, link.presumed_ms)
+            peak_ms = link.peaks_ms.get(latency_class, fastest_ms)
             if peak_ms < fastest_ms:
                 fastest_ms = peak_ms
             peaks = 1 if call.policy.is_linearizable else LATE_PEAKS
@@ -116,7 +116,7 @@ class Failover:
             call.hedge_after_ms = 0
             if other.is_healthy and self._gets_budget.spend(self._hedgeable_gets, now_ms):
                 return other
-        late_ms = link.late_after_ms(type(call.request), other, is_linearizable=call.policy.is_linearizable)
+        late_ms = link.late_after_ms(call.policy.latency_class, other)
         if waited_ms < late_ms:
             at_ms = sent_at_ms + late_ms
         elif link.progressed_at_ms >= sent_at_ms or (type(call.request) is Get and self._routes.reads_large_values):
