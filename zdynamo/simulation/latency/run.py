@@ -17,12 +17,13 @@ from zdynamo.simulation.checks.trace import format_trace
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.faults import IMPAIRMENTS
 from zdynamo.simulation.latency.workload import BUCKETS, CALL_KINDS, KEYS, CallKind
-from zdynamo.simulation.run_base import FORMING_MS, ProductionRun, RunPlan
+from zdynamo.simulation.run_base import FORMING_MS, SLOWEST_SYNCS_MS, ProductionRun, RunPlan
 from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 HEDGED_MS_MAX = 150
 CONDITIONAL_MS_MAX = 1_500  # The client's timeout, and then the next owner's wait for the first.
+TAKEOVER_SYNCS = 4  # A takeover has two rounds, and each can wait for a running fsync and then for its own.
 PACE = 0.2  # The fault lasts this share of the time of an eventually consistent run.
 NODES = (3, 3, 5)
 CLIENTS = 3
@@ -90,10 +91,13 @@ class LatencyRun(ProductionRun):
         what = f"a {kind.name} by {host} at {began_ms} ms"
         if not has_succeeded:
             result.violations.append(Violation("availability", f"{what} failed: {outcome}", key))
-        elif took_ms > (ms_max := self._bound_ms(kind)):
+        elif took_ms > (ms_max := self._bound_ms(kind, key)):
             result.violations.append(Violation("latency", f"{what} took {took_ms} ms, above {ms_max} ms", key))
 
-    def _bound_ms(self, kind: CallKind) -> float:
+    def _bound_ms(self, kind: CallKind, key: Key) -> float:
+        bucket, _ = key
+        if bucket == "linearizable" and self._slowest_sync_ms == max(SLOWEST_SYNCS_MS):  # [exemption: slow-takeover]
+            return HEDGED_MS_MAX + TAKEOVER_SYNCS * self._slowest_sync_ms
         if kind.is_hedged:
             return HEDGED_MS_MAX
         return DEFAULT_DEADLINE_MS if self.simulation.network.slow else CONDITIONAL_MS_MAX  # [exemption: first-owner]
