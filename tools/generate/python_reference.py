@@ -27,7 +27,7 @@ SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n
 ITEM = re.compile(r"^(\S[^:\n]*): ", re.MULTILINE)
 LIST_ITEM = re.compile(r"^(- `\w+`: ).*", re.MULTILINE)
 DEFAULT = re.compile(r" Defaults to [^.]+\.$")
-# The introduction of an asynchronous class states these references once, for all its methods.
+# The page states these references once for each asynchronous class, instead of in every method.
 SEE_NAMESAKE = re.compile(r" See `Client\.\w+` for the arguments and errors\.")
 LIKE_NAMESAKE = re.compile(r"[^.]+, like `Lock\.\w+`\.")
 
@@ -70,8 +70,7 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
         [zdynamo.Value, zdynamo.Range, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus, Report, Setting],
     ),
     "Locks": (
-        "`AsyncLock` has the attributes of `Lock`, and its methods as coroutines. It lists only those that differ.\n"
-        "The [guide](../guide/linearizable.md#locks) has examples.",
+        "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",
         [zdynamo.Lock, zdynamo.AsyncLock, zdynamo.LockHolder],
     ),
     "Watches": (
@@ -163,7 +162,10 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
     if futures := [f"`{name}`" for name in methods if name.startswith("submit_")]:
         yield f"These methods take the arguments of their namesakes, and return a future: {', '.join(futures)}."
     methods = {name: each for name, each in methods.items() if not name.startswith("submit_")}
-    methods = {name: each for name, each in methods.items() if not LIKE_NAMESAKE.fullmatch(docstring(each))}
+    if coroutines := [name for name, each in methods.items() if LIKE_NAMESAKE.fullmatch(docstring(each))]:
+        links = [f"[`{name}`](#lock{name})" for name in coroutines]
+        yield f"**Methods as in `Lock`, but coroutines:** {', '.join(links)}."
+        methods = {name: each for name, each in methods.items() if name not in coroutines}
     if kind is testkit.SimulatedCluster:
         shared = [name for name, each in methods.items() if is_like_in_process(name, each)]
         links = [f"[`{name}`](#inprocesscluster{name})" for name in shared]
