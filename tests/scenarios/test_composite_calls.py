@@ -140,15 +140,17 @@ def keys_after_races(cluster, deleter, keys, bucket, rewrite, *, with_context=Fa
     ("conflict", "rewrite"),
     [("siblings", "update"), ("lww", "update"), (MAXIMUM, "update that keeps the TTL"), (MAXIMUM, "expire")],
 )
-def test_a_rewrite_does_not_undo_the_delete_of_a_busy_client(conflict, rewrite, seed):
-    cluster = simulate(seed=seed, partitions=4, buckets={"sessions": {"conflict": conflict}})
+@pytest.mark.parametrize("sloppy", [False, True], ids=["strict", "sloppy"])
+def test_a_rewrite_does_not_undo_the_delete_of_a_busy_client(sloppy, conflict, rewrite, seed):
+    cluster = simulate(seed=seed, partitions=4, buckets={"sessions": {"conflict": conflict, "sloppy": sloppy}})
     keys = list(map(str, range(30)))
 
     assert keys_after_races(cluster, cluster.client(), keys, "sessions", rewrite, with_context=conflict == "lww") == []
 
 
-def test_an_update_does_not_undo_a_delete_that_is_forwarded_to_an_owner():
-    cluster = simulate(nodes=4, partitions=4)
+@pytest.mark.parametrize("sloppy", [False, True], ids=["strict", "sloppy"])
+def test_an_update_does_not_undo_a_delete_that_is_forwarded_to_an_owner(sloppy):
+    cluster = simulate(nodes=4, partitions=4, sloppy=sloppy)
     keys = [key for key in map(str, range(120)) if "a" not in cluster.owners(key)]
 
     assert keys

@@ -108,7 +108,7 @@ def test_a_smaller_r_does_not_lower_the_pr_of_a_set_bucket(zdynamo_simulation) -
         db.delete("k", r=1, bucket="tags")
 
 
-@pytest.mark.zdynamo(nodes=5, partitions=4, buckets={"sloppy": {"conflict": "set"}, **STRICT_TYPES})
+@pytest.mark.zdynamo(nodes=5, partitions=4, buckets={"sloppy": {"conflict": "set", "sloppy": True}, **STRICT_TYPES})
 @pytest.mark.parametrize("bucket", ["sloppy", "set"])
 def test_only_owners_can_report_a_set_absent(zdynamo_simulation, bucket) -> None:
     cluster = zdynamo_simulation

@@ -43,8 +43,9 @@ def test_a_recovering_owner_does_not_confirm_absence() -> None:
     assert [type(answer) for answer in responses(settled)] == [Absent]
 
 
-def test_the_quorum_is_not_met_with_too_few_settled_owners() -> None:
-    node = LoneNode()
+@pytest.mark.parametrize("sloppy", [False, True], ids=["strict", "sloppy"])
+def test_the_quorum_is_not_met_with_too_few_settled_owners(sloppy: bool) -> None:
+    node = LoneNode(limits=NodeLimits(sloppy=sloppy))
 
     begun = node.submit(get())
     node.receive("b", ReplicaFetched(fetch_of(begun), False, 0, b""))
