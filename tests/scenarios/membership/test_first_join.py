@@ -2,8 +2,10 @@
 
 import pytest
 from msgspec.structs import replace
+from support.scenarios import request_id, send_request
 
 from zdynamo.errors import QuorumNotMet, Refused
+from zdynamo.protocol import client
 from zdynamo.protocol.background import PartitionPage
 from zdynamo.testkit import simulate
 
@@ -58,8 +60,9 @@ def revived_keys(sim):
     return [key for key, found in sim.client().get_many(KEYS, r=3).items() if found.exists]
 
 
-def test_joining_nodes_refuse_writes_without_the_only_owner():
-    sim = lone_node()
+@pytest.mark.parametrize("sloppy", [False, True], ids=["strict", "sloppy"])
+def test_joining_nodes_refuse_writes_without_the_only_owner(sloppy):
+    sim = lone_node(sloppy=sloppy)
     begin_join(sim, "bc")
     sim.isolate("a")
     sim.wait_until_down("a", seen_by="bc")
@@ -175,6 +178,8 @@ def test_a_copy_from_a_half_done_join_serves_none_of_its_own_keys_while_it_is_ou
         db.get(key, pr=2)
     with pytest.raises(Refused, match="could lose the write"):
         db.put(key, "new")
+    listing = client.ListKeys(request_id(), "", 200, "default", sim.partition(key))  # Only a owns this partition.
+    assert isinstance(send_request(sim.simulation, "a", listing), client.QuorumNotMet)
 
 
 def test_a_copy_from_before_the_join_decides_no_layout_once_a_stale_node_has_told_it_of_the_join():
