@@ -8,6 +8,7 @@ from support.nodes import CLUSTER, LoneNode, delete, request_id, responses, sent
 
 from zdynamo.core.coordinator.forwarding import CONDITIONAL_PATIENCE, HOPS_MAX, PATIENCE, REMEMBERED, Arrivals
 from zdynamo.core.events import Effect, FromPeer, PeerUnreachable, Reply, Send, Tick, ViewChanged
+from zdynamo.core.records.context import encode_context
 from zdynamo.core.settings import NodeLimits
 from zdynamo.core.store import OWN_KEYS
 from zdynamo.protocol import codec
@@ -417,6 +418,16 @@ def test_puts_without_a_context_are_all_forwarded_to_the_first_owner() -> None:
     node, key = one_of_five()
 
     targets = {to for number in range(3) for to, _ in forwards(node.submit(put(number, key)))}
+
+    assert targets == {owners(node, key)[0]}
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_deletes_are_all_forwarded_to_the_first_owner(has_context: bool) -> None:
+    node, key = one_of_five()
+    context = encode_context(((1, 1, 1),), node.key(key)) if has_context else b""
+
+    targets = {to for number in range(3) for to, _ in forwards(node.submit(delete(number, key, context=context)))}
 
     assert targets == {owners(node, key)[0]}
 
