@@ -169,6 +169,21 @@ def test_a_deleted_counter_keeps_only_the_concurrent_increments_even_after_strip
     assert writer.value("counter") == 1
 
 
+def test_a_node_that_has_dropped_its_copy_counts_no_increment_twice() -> None:
+    fallback, stale, owner = Copy(), Copy(), Copy()
+    fallback.apply(convergent.increment, 1)
+    stale.receive(fallback)
+    fallback.apply(convergent.increment, 2)
+    owner.receive(fallback)
+
+    fallback.record, fallback.birth = EMPTY, 0
+    fallback.receive(stale)
+    fallback.apply(convergent.increment, 4)
+    owner.receive(fallback)
+
+    assert owner.value("counter") == 7
+
+
 def test_a_counter_that_is_deleted_and_reused_does_not_grow() -> None:
     copy = Copy()
     for _ in range(20):
