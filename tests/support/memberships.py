@@ -10,6 +10,7 @@ from zdynamo.core.membership.events import (
     SavedMembership,
 )
 from zdynamo.core.membership.membership import Membership
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.keyspace import HASH_VERSION
 from zdynamo.protocol import codec
@@ -33,6 +34,7 @@ class LoneMembership:
         partitions: int = 16,
         n: int = 3,
         timing: MembershipTiming | None = None,
+        cause: RecoveryCause = RecoveryCause.NONE,
     ) -> None:
         """Start from `saved`, join through `seeds`, or else bootstrap a cluster. `random_seed` is the random seed."""
         self.ms = 1_000
@@ -46,6 +48,7 @@ class LoneMembership:
             timing=timing or MembershipTiming(),
             random=Random(random_seed),
             now=self.now,
+            cause=cause,
         )
         self.effects = self.membership.start(self.now)
         self.step(Tick())
