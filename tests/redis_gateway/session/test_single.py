@@ -118,6 +118,15 @@ def is_taken(server, *words: bytes) -> bool:
 
 
 @in_event_loop
+async def test_a_command_is_not_single_while_its_key_is_busy(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
+        assert is_taken(server, b"set", b"busy", b"1")
+
+        assert not is_taken(server, b"set", b"busy", b"2")
+        assert is_taken(server, b"set", b"idle", b"2")
+
+
+@in_event_loop
 async def test_only_a_command_that_needs_no_time_is_single(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
         assert not is_taken(server, b"set", b"time", b"1", b"exat", b"9000000000")
