@@ -5,7 +5,7 @@ from support.owners import BUCKET, CATCH_UP, KEY, Owners
 
 from zdynamo.keyspace import storage_key
 from zdynamo.protocol.background import FetchPartition, PartitionPage, ReapAsk
-from zdynamo.protocol.client import Mutated
+from zdynamo.protocol.client import Get, Mutated, QuorumNotMet
 from zdynamo.protocol.internal import Readmit
 from zdynamo.protocol.linearizable import VALUE_BYTES_MAX, Accept, RegisterVote
 
@@ -89,7 +89,9 @@ def test_an_owner_stops_voting_if_a_forced_removal_shrinks_the_majority():
     owners.decide("abc", "a", step="taking")
     owners.decide("a", "abc", step="leaving")
 
-    assert owners.read("a") == "no result"
+    get = Get(owners.next_id(), "", 5_000, BUCKET, b"k")  # A sole owner would ignore a get that a peer forwards.
+    assert type(owners.run(owners.send("a", get), "a")) is QuorumNotMet
+    assert not owners.can_vote("a")
 
 
 def test_two_empty_disks_never_form_a_majority():
