@@ -1,5 +1,8 @@
 """A starting node counts as a copy only if another process with its ID responds."""
 
+from concurrent.futures import wait
+from threading import Event
+
 import pytest
 from msgspec.structs import replace
 from support.clusters import eventually
@@ -98,9 +101,16 @@ def test_a_node_does_not_ask_itself_under_another_name():
 
 
 def test_a_response_outweighs_a_report_that_the_member_is_down(monkeypatch):
+    grace_started = Event()
+
+    def observed_wait(*arguments):
+        grace_started.set()
+        return wait(*arguments)
+
     monkeypatch.setattr(duplicates, "GRACE_S", 30)
+    monkeypatch.setattr(duplicates, "wait", observed_wait)
     with peer(state="down") as isolated, peer() as connected:
-        connected.holds = lambda _: not isolated.received
+        connected.holds = lambda _: not grace_started.is_set()
 
         assert search(isolated, connected) == ME
 
