@@ -351,6 +351,7 @@ def large_read(cluster):
     return json.dumps({"operations": [{"op": "get", "key": str(number)} for number in range(100)]}).encode()
 
 
+@pytest.mark.slow
 def test_a_large_bulk_read_is_streamed_whole(server, large_read):
     with closing(HTTPConnection("127.0.0.1", server.port, timeout=SETUP_MS / 1000)) as connection:
         connection.request("POST", f"/v1/buckets/large/keys?timeout_ms={SETUP_MS}", large_read)

@@ -37,6 +37,7 @@ def test_a_failed_listing_reports_its_error_and_cursor_and_is_aborted(cluster):
     assert (list(last), last["done"]) == (["cursor", "done", "error"], False)
 
 
+@pytest.mark.slow
 def test_a_bulk_get_that_fails_after_its_status_has_all_results_and_is_aborted(cluster, monkeypatch):
     monkeypatch.setattr("zdynamo.http.framework.responses.BUFFER_BYTES", 1)
     body = json.dumps({"operations": [{"op": "get", "key": key} for key in KEYS]})
@@ -47,6 +48,7 @@ def test_a_bulk_get_that_fails_after_its_status_has_all_results_and_is_aborted(c
     assert any(answer["status"] >= 429 for answer in answers)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
 def test_over_http_10_only_a_failed_listing_resets_the_connection(cluster, has_tls):
     serving, trusting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

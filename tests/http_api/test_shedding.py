@@ -30,6 +30,7 @@ def sending(http, *request):
     return peer
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_reset", [False, True])
 @pytest.mark.parametrize(("clients", "limit"), [(1, math.inf), (STORM_CALLERS, RUNNING_MIN)])
 def test_only_several_clients_that_abandon_bulk_requests_cause_a_limit(http, shedder, is_reset, clients, limit):

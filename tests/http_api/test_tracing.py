@@ -41,6 +41,7 @@ def recorder() -> Recorder:
     return Recorder()
 
 
+@pytest.mark.slow
 def test_the_header_traceparent_is_honoured(recorder: Recorder) -> None:
     with traced(recorder) as http:
         assert http.put(PATH, b"value", traceparent=TRACEPARENT).status == 204
@@ -55,6 +56,7 @@ def test_the_header_traceparent_is_honoured(recorder: Recorder) -> None:
         assert not any("secret" in str(dict(span.attributes or {})) for span in recorder.spans)
 
 
+@pytest.mark.slow
 def test_an_unsampled_trace_stays_unsampled(recorder: Recorder) -> None:
     with traced(recorder) as http:
         assert http.put(PATH, b"value", traceparent=UNSAMPLED).status == 204

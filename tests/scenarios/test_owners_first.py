@@ -195,6 +195,7 @@ def test_puts_and_gets_tolerate_two_failed_owners(fault):
     assert scene.db.get("k", bucket="b").value == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", ["put", slow("set"), slow("increment with an ID")])
 def test_two_slow_owners_leave_time_for_fallbacks(write):
     conflict, perform = WRITES[write]
@@ -219,6 +220,7 @@ def test_two_slow_owners_do_not_exhaust_the_budget_for_fallbacks():
     assert {owners_only for _, owners_only in scene.attempts} == {True, False}
 
 
+@pytest.mark.slow
 def test_a_short_deadline_does_not_shorten_the_wait_for_a_majority_of_the_owners():
     scene = Scene()
     scene.delay_other_owners(200)

@@ -6,6 +6,7 @@ from support.selection import split
 from zdynamo.simulation.runs import RunPlan, run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", split(range(12), every_change=range(3)))
 def test_all_invariants_hold_under_random_faults(seed: int) -> None:
     assert run(RunPlan(seed=seed)).violations == []

@@ -58,6 +58,7 @@ def test_hints_are_delivered(slow_down):
     assert completes(simulation, lambda: holds(simulation, cluster_invariants.hints_drained))
 
 
+@pytest.mark.slow
 def test_anti_entropy_repairs_a_missed_write():
     simulation = small_cluster(hint_count_max=0)
     simulation.kill("c")
@@ -70,6 +71,7 @@ def test_anti_entropy_repairs_a_missed_write():
     assert completes(simulation, lambda: stored_record(simulation, "c", b"new"))
 
 
+@pytest.mark.slow
 @slowly
 def test_a_node_with_a_new_disk_recovers_its_records_and_votes(slow_down):
     simulation = small_cluster()

@@ -71,6 +71,7 @@ def test_calls_that_start_on_the_minority_side_reach_the_majority_in_time(nodes,
     assert later.slowest_ms < 2_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "n"), [(5, 3), (7, 5)])
 def test_the_neighbours_of_a_slow_owner_fail_a_request_without_waiting_for_it(nodes, n):
     sim = cluster(nodes, n)

@@ -95,6 +95,7 @@ def test_a_bucket_whose_quorum_is_one_needs_an_owner():
     assert not is_writable(Five(w=1).split(owners=0))
 
 
+@pytest.mark.slow
 def test_a_fallback_stores_the_hint_of_a_strict_write():
     five = Five()
     five.cluster.kill(five.owners[2])

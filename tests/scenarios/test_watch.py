@@ -163,6 +163,7 @@ def test_a_resumed_watch_finds_a_deletion_after_its_tombstone_was_reaped(cluster
         assert events(resumed) == [("delete", b"gone", None), SYNCED]
 
 
+@pytest.mark.slow
 def test_the_subscriptions_of_a_stopped_consumer_lapse_and_it_catches_up_later(cluster):
     client = cluster.client()
     client.put("old", 1)

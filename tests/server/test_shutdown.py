@@ -188,6 +188,7 @@ def test_a_disk_failure_stops_the_node_with_a_one_line_error(repeat: int) -> Non
     assert str(failure.value) == "a/store: the disk is on fire"
 
 
+@pytest.mark.slow
 def test_a_crashed_thread_stops_the_node_and_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     with leak_checked_context() as context:
         server = single_node(context, BreakingStore(b"poison", ZeroDivisionError("a bug")))
@@ -203,6 +204,7 @@ def test_a_crashed_thread_stops_the_node_and_is_named(capsys: pytest.CaptureFixt
     assert "Traceback" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_crashed_thread_stops_the_node_even_if_stderr_is_blocked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

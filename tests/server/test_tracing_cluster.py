@@ -99,6 +99,7 @@ def test_async_calls_are_traced(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [("zdynamo.client.put", [("zdynamo.put", [STORE, STORE])])])
 
 
+@pytest.mark.slow
 def test_a_batch_is_one_trace(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, client_of(cluster, recorder) as client:
         client.put_many({"a": 1, "b": 2})
@@ -107,6 +108,7 @@ def test_a_batch_is_one_trace(recorder: Recorder) -> None:
         eventually(lambda: recorder.trees() == [("zdynamo.client.many", [below, below])])
 
 
+@pytest.mark.slow
 def test_a_delete_reads_and_writes_in_one_trace(recorder: Recorder) -> None:
     with cluster_of(recorder) as cluster, raw_client(cluster, "a") as client:
         topology = client.topology()

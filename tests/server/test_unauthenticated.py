@@ -174,6 +174,7 @@ def test_client_credentials_do_not_open_the_peer_port(node: str) -> None:
     assert int.from_bytes(event[:2], "little") == zmq.EVENT_HANDSHAKE_FAILED_NO_DETAIL
 
 
+@pytest.mark.slow
 def test_abandoned_handshakes_do_not_block_other_connections(node: str) -> None:
     allowed = credentials_of(token())[0]
     with zmq.Context() as context:

@@ -30,6 +30,7 @@ def with_copy_before_the_first_join(seed):
     return sim, faults
 
 
+@pytest.mark.slow
 def test_a_lone_copy_serves_deletes_and_recovers_whatever_its_layout_number():
     leads = set()
     for seed in range(4):

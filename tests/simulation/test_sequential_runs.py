@@ -19,6 +19,7 @@ from zdynamo.simulation.sequential.run import SEQUENTIAL_FAULTS, SequentialRun
 SHORT = RunPlan(seed=1, nodes=3, faults=(), seconds=1, kind="sequential")
 
 
+@pytest.mark.slow
 def test_the_report_counts_writes_retries_and_latency(capsys):
     arguments = ["--consistency", "sequential", "--seeds", "1", "--seconds", "1", "--faults", "none", "--json"]
 
@@ -32,6 +33,7 @@ def test_the_report_counts_writes_retries_and_latency(capsys):
     assert 0 < document["latency_ms"]["p50"] < document["latency_ms"]["p99.9"] <= document["latency_ms"]["max"]
 
 
+@pytest.mark.slow
 def test_quorums_that_do_not_intersect_are_reported_with_the_calls_of_the_key():
     weakened = SequentialRun(SHORT)
     weakened.simulation.limits = replace(weakened.simulation.limits, r=1, w=1)
@@ -50,6 +52,7 @@ def test_a_run_whose_calls_fail_does_not_pass():
     assert [violation.promise for violation in refusing.result().violations] == ["judged-enough"]
 
 
+@pytest.mark.slow
 def test_the_trace_shows_the_calls_attempts_and_versions_of_a_key():
     traces = ("\n".join(story(SHORT, ("default", b"key%d-0/0" % session))) for session in range(20))
     trace = next(each for each in traces if " starts " in each)

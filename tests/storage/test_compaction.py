@@ -53,6 +53,7 @@ def values_on_disk(folder):
     return sum(file.stat().st_size for file in folder.glob("*.sst")) // VALUE_BYTES
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("free", "deleted"), [(1024 * MIB, 60), (1024 * MIB, 200), (60 * MIB, 16), (60 * MIB, 200)])
 def test_obsolete_bytes_are_reclaimed_once_and_live_values_remain(folder, free, deleted):
     with open_store(folder, free) as store:
@@ -95,6 +96,7 @@ def test_little_garbage_is_compacted_if_the_store_exceeds_the_free_space(tmp_pat
         assert store.disk_space == "enough"
 
 
+@pytest.mark.slow
 def test_a_compaction_that_lacks_space_is_reported_and_runs_after_a_restart_with_space(folder):
     with open_store(folder, free=33 * MIB) as store:
         overwrite(store, KEYS[:52])

@@ -197,6 +197,7 @@ def test_an_unlisted_table_that_may_have_a_synced_write_is_not_a_leftover(tmp_pa
         keys_in(folder, is_replicated=True)
 
 
+@pytest.mark.slow
 def test_a_lost_table_is_given_up_only_while_all_peers_are_healthy(crashed):
     folder = crashed("flushed")
     min(folder.glob("*.sst")).unlink()

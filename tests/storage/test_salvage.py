@@ -122,6 +122,7 @@ def test_while_a_peer_is_down_a_salvage_gives_up_a_block_but_not_most_keys(tmp_p
         read(mostly, ask_peers=lambda: {"b": False})
 
 
+@pytest.mark.slow
 def test_the_only_copy_is_salvaged_only_with_consent(tmp_path):
     before = files(folder := damaged(tmp_path))
 
@@ -150,6 +151,7 @@ def test_a_fourth_salvage_in_a_day_is_refused_and_unrecovered_stores_are_kept(tm
     assert read(moved)[0]
 
 
+@pytest.mark.slow
 def test_a_second_salvage_keeps_reporting_exactly_the_lost_keys(tmp_path):
     folder = damaged(tmp_path)
     read(folder)

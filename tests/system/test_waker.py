@@ -9,6 +9,7 @@ import pytest
 from zdynamo.system.waker import SocketWaker, Waker
 
 
+@pytest.mark.slow
 def test_a_finalizer_cannot_write_to_the_reused_descriptor_of_a_collected_waker():
     pipes = []
 

@@ -136,6 +136,7 @@ def test_data_survives_leave_remove_and_replace(
             assert [cluster.client(name).get(f"k{number}", r=3).value for number in range(50)] == list(range(50))
 
 
+@pytest.mark.slow
 def test_a_cluster_stops_while_a_node_is_leaving(zdynamo_cluster_factory: Factory) -> None:
     with zdynamo_cluster_factory(nodes=2) as cluster:
         cluster.leave("b", fewer_copies=True)
@@ -143,6 +144,7 @@ def test_a_cluster_stops_while_a_node_is_leaving(zdynamo_cluster_factory: Factor
     assert cluster.context.closed
 
 
+@pytest.mark.slow
 def test_a_wait_that_times_out_reports_the_unmet_condition(zdynamo_cluster: InProcessCluster) -> None:
     seen = "a sees c as alive; b sees c as alive; c sees c as alive"
     with pytest.raises(NotReady, match=rf"^timed out after 0\.05 s: {seen}$"):

@@ -3,6 +3,7 @@
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.zdynamo(buckets={"exact": {"consistency": "linearizable"}})
 @pytest.mark.parametrize("fixture", [pytest.param("zdynamo_cluster", marks=pytest.mark.slow), "zdynamo_simulation"])
 def test_a_ready_cluster_has_active_buckets_and_survives_the_next_lost_disk(request, fixture: str) -> None:

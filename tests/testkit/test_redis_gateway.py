@@ -8,6 +8,7 @@ from support.redis_gateway import RedisClient
 from zdynamo.errors import Refused
 
 
+@pytest.mark.slow
 def test_a_redis_client_writes_to_the_cluster_until_it_closes(zdynamo_cluster):
     port = urlsplit(zdynamo_cluster.start_redis_gateway()).port
 

@@ -142,6 +142,7 @@ def test_invalid_usage_is_one_line_with_exit_code_2(run, line):
     assert (done.returncode, done.stdout, done.stderr.count("\n")) == (2, "", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failure", "line", "code"),
     [

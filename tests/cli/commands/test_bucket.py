@@ -28,6 +28,7 @@ def change(cluster, *arguments):
     return cluster.run("bucket", *arguments, f"--timeout-ms={SETUP_MS}")
 
 
+@pytest.mark.slow
 def test_a_created_bucket_is_listed_by_every_node(cluster):
     created = change(cluster, "create", "locks", "--consistency", "linearizable", "--expiry", "90s")
 
@@ -58,6 +59,7 @@ def test_set_changes_only_the_given_settings(cluster):
     assert json.loads(changed.stdout) == {**DEFAULTS, "name": "tuned", "r": 1, "pr": 1, "pw": 2, "conflict": "lww"}
 
 
+@pytest.mark.slow
 def test_sloppy_quorums_are_chosen_listed_and_explained(cluster):
     def rows(*arguments):
         return [" ".join(line.split()) for line in change(cluster, *arguments).stdout.splitlines()]
@@ -119,6 +121,7 @@ def test_invalid_input_is_one_line_with_a_remedy(cluster, arguments, code, messa
     assert message in done.stderr
 
 
+@pytest.mark.slow
 def test_a_token_for_one_bucket_accepts_and_lists_it_but_cannot_create_it(tmp_path):
     with secured_node(tmp_path) as address:
         options = "--node", address, f"--timeout-ms={SETUP_MS}"

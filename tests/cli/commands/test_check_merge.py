@@ -98,6 +98,7 @@ def test_an_unstorable_result_is_not_well_behaved() -> None:
     assert broken(checked(as_set))["well_behaved"].startswith("merge([], []) returns set(): cannot store this set")
 
 
+@pytest.mark.slow
 def test_mutating_arguments_is_not_well_behaved() -> None:
     def grow(a: list[int], b: list[int]) -> list[int]:
         a.extend(element for element in b if element not in a)

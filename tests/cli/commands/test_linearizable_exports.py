@@ -35,6 +35,7 @@ def load(cluster, lines, *options):
     return as_text(zdynamo("load", "--full-speed", *options, stdin=lines.encode(), ZDYNAMO_NODES=cluster.address("a")))
 
 
+@pytest.mark.slow
 def test_loaded_keys_keep_their_values_and_expiry_and_get_new_versions(cluster, db, dumped):
     before = db.get("lease", bucket="locks")
 

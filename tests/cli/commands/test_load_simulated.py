@@ -47,6 +47,7 @@ def cluster_with_distant_owner(conflict):
     return simulate(partitions=8, zones=zones, round_trips_ms=round_trips_ms, buckets={"b": {"conflict": conflict}})
 
 
+@pytest.mark.slow
 def test_many_conditional_puts_share_each_wait_for_a_distant_owner():
     count = 10 * BATCH_LINES
 

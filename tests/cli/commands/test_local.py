@@ -52,6 +52,7 @@ def ports(port):
     return f"--port={port} --peer-port={port + 1} --gossip-port={port + 2} --http-port={port + 3}"
 
 
+@pytest.mark.slow
 def test_each_node_gets_its_own_ports_zone_and_directory_and_its_exit_is_reported(started):
     port, redis = free_ports(2), free_ports(1)
 
@@ -82,6 +83,7 @@ def test_each_node_gets_its_own_ports_zone_and_directory_and_its_exit_is_reporte
     )
 
 
+@pytest.mark.slow
 def test_nodes_in_memory_get_the_configuration_file_and_no_restart_hint(started, tmp_path, monkeypatch):
     port = free_ports(1)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))

@@ -149,6 +149,7 @@ def test_invalid_arguments_are_a_one_line_error(
     assert complaint in stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("option", "kind"), [("--sloppy", "sloppy"), ("--no-sloppy", "strict")])
 def test_an_option_selects_the_quorums_of_every_run(option: str, kind: str, capsys: pytest.CaptureFixture[str]) -> None:
     code = main(["simulate", "--seeds=6", "--consistency=sequential", "--nodes=3", "--seconds=1", option, "--json"])

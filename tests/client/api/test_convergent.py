@@ -31,6 +31,7 @@ def test_every_read_returns_the_computed_value(zdynamo_simulation: SimulatedClus
     assert sum(node.node.counters["reads.direct"] for node in zdynamo_simulation.simulation.nodes.values()) > 0
 
 
+@pytest.mark.slow
 def test_deleted_emptied_and_expired_keys_are_absent_and_reaped(zdynamo_simulation: SimulatedCluster) -> None:
     db = zdynamo_simulation.client()
     db.counter_add("k", 5, bucket="counter")
@@ -90,6 +91,7 @@ def test_a_counter_keeps_its_first_ttl_when_a_partitioned_owner_creates_it_again
     assert list(db.keys(bucket="counter")) == [b"permanent"]
 
 
+@pytest.mark.slow
 @pytest.mark.zdynamo(nodes=5, buckets=BUCKETS, sloppy=True)
 def test_a_side_without_owners_accepts_updates_that_merge_afterwards(zdynamo_simulation: SimulatedCluster) -> None:
     cluster = zdynamo_simulation

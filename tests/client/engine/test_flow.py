@@ -110,6 +110,7 @@ def test_a_burst_that_follows_progress_ends_one_deadline_after_its_last_success(
     assert cluster.now_ms <= stalled_at_ms + 255
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("submit", [pytest.param(gather, marks=slow), put_many])
 def test_a_distant_client_uses_the_whole_capacity(submit):
     cluster = Cluster(10_000, distance_ms=80)
@@ -228,6 +229,7 @@ def test_pages_that_are_smaller_than_expected_do_not_enlarge_the_window():
     assert cluster.cores[0].in_flight <= WINDOW + 3 * RESERVED_PLACES
 
 
+@pytest.mark.slow
 def test_the_expiry_of_a_short_deadline_does_not_affect_longer_ones():
     cluster = Cluster(1_000)
     puts = [cluster.put(deadline_ms=5_000, key=b"k") for _ in range(1_500)]

@@ -35,6 +35,7 @@ def with_client(cluster: InProcessCluster, body: Callable[[LoopClient], Awaitabl
     return asyncio.run(run())
 
 
+@pytest.mark.slow
 def test_the_loop_client_has_the_full_async_api_and_no_thread(cluster: InProcessCluster) -> None:
     async def body(client: LoopClient) -> None:
         before = set(threading.enumerate())
@@ -68,6 +69,7 @@ def test_a_node_is_found_by_its_name(cluster: InProcessCluster) -> None:
         assert not with_client(cluster, body, node.address.replace("127.0.0.1", "localhost"))
 
 
+@pytest.mark.slow
 def test_an_unreachable_node_is_reported_in_time_without_socket_events(cluster: InProcessCluster) -> None:
     async def body(client: LoopClient) -> None:
         with pytest.raises((Unreachable, DeadlineExceeded)):

@@ -154,6 +154,7 @@ def test_high_latency_at_the_floor_becomes_the_new_baseline() -> None:
     assert loop.rate(1_000) == pytest.approx(MOST, rel=0.05)
 
 
+@pytest.mark.slow
 def test_the_rate_never_falls_below_the_floor() -> None:
     loop = Loop(slowed_from=1)  # Any background work slows the clients.
 

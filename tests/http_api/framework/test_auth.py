@@ -196,6 +196,7 @@ def test_a_watch_ends_with_an_error_when_its_token_expires(http: Http) -> None:
     assert b'event: error\ndata: {"error":{"code":"token"' in response.body and b"has expired" in response.body
 
 
+@pytest.mark.slow
 def test_the_openapi_document_describes_authentication(http: Http) -> None:
     described = json.loads(http.ask("GET", "/openapi.json", headers=bearer(token())).body)
 
@@ -223,6 +224,7 @@ def test_a_request_without_a_token_never_gets_the_rights_of_the_process(http: Ht
         )
 
 
+@pytest.mark.slow
 def test_a_token_that_cannot_be_verified_is_rejected() -> None:
     with app_with_tokens("127.0.0.1:9", token()) as gateway:
         assert gateway.ask("GET", "/v1/events", headers=bearer(token("forged"))).status_and_code == (503, "unreachable")

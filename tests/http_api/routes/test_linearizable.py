@@ -157,6 +157,7 @@ def test_append_keeps_the_type_of_the_first_part(send):
     assert (found.body.decode(), found.headers["content-type"]) == ("é{", "text/plain; charset=utf-8")
 
 
+@pytest.mark.slow
 def test_a_wrong_type_or_an_overflow_is_409(send):
     send("PUT", "/keys/word", b"text")
     send("POST", f"/increment/full?by={2**63 - 1}")
@@ -298,6 +299,7 @@ def test_invalid_input_gets_400_and_writes_nothing(send, method, path, body, hea
     assert send("GET", "/keys/bad").status == 404
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failure", "method", "path", "status"),
     [

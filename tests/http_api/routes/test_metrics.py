@@ -202,6 +202,7 @@ def counted_in(path: Path) -> set[str]:
     return names
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["core", "server"])
 def test_everything_that_a_node_counts_has_a_metric(folder: str) -> None:
     counted = set().union(*(counted_in(path) for path in sorted((PACKAGE / folder).rglob("*.py"))))

@@ -159,6 +159,7 @@ async def test_a_write_with_an_unknown_outcome_never_runs_again(relay: Relay, co
         assert futures[1].exception().may_be_applied
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_commands_fail_in_time_and_write_nothing_while_reads_get_no_response(relay: Relay) -> None:
     async with caller_of(relay, timeout_ms=100) as caller:
@@ -186,6 +187,7 @@ async def test_a_value_above_the_clusters_limit_fails_only_its_own_command(relay
         assert replies == [None, OK, "ERR", 2, b"ab"]
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_a_full_queue_refuses_commands_and_closing_the_client_fails_the_rest(relay: Relay) -> None:
     async with caller_of(relay) as caller:
@@ -293,6 +295,7 @@ async def test_a_failure_to_run_scripts_is_reported(relay: Relay, error: Excepti
         assert await caller.call("SET k v") == OK
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_a_script_that_never_returns_times_out(relay: Relay) -> None:
     async with caller_of(relay, timeout_ms=200, run_batch=lambda *_: asyncio.Event().wait()) as caller:

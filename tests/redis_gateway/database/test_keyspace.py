@@ -17,6 +17,7 @@ from zdynamo.testkit.cluster import InProcessCluster
 from zdynamo.testkit.shape import PARTITIONS
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_a_flush_deletes_every_page_of_only_its_database(cluster: InProcessCluster, native: Client) -> None:
     candidates = (b"%d" % number for number in range(2 * PARTITIONS * PAGE_KEYS))

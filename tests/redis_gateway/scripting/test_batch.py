@@ -37,6 +37,7 @@ def test_time_increases_from_one_script_or_command_to_the_next(opening, closing)
     assert times == sorted(set(times))
 
 
+@pytest.mark.slow
 @pytest.mark.starts_process
 def test_script_commands_check_their_arguments_and_share_only_loaded_scripts():
     source = "return {KEYS, ARGV}"

@@ -135,6 +135,7 @@ async def test_a_command_that_was_partly_written_has_an_unknown_outcome(cluster:
         watcher.cancel()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 @in_event_loop
 async def test_an_outage_gives_one_error_per_command_and_never_nil(strict: bool) -> None:
@@ -165,6 +166,7 @@ async def test_one_oversized_key_prevents_the_writes_to_the_other_keys(cluster: 
         assert value is None
 
 
+@pytest.mark.slow
 @in_event_loop
 async def test_an_oversized_reply_becomes_an_error_that_reveals_a_write(cluster: InProcessCluster) -> None:
     mget = "MGET" + " large" * (REPLY_BYTES_MAX // MIB)
@@ -191,6 +193,7 @@ async def test_a_bug_fails_one_command_and_is_logged(cluster: InProcessCluster) 
         assert [each["error"] for each in logs if "traceback" in each] == ["IndexError"] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, pytest.param(True, marks=pytest.mark.slow)])
 @in_event_loop
 async def test_random_commands_each_get_one_reply_and_release_their_memory(

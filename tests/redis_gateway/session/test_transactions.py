@@ -74,6 +74,7 @@ def test_a_discarded_block_writes_nothing(client: RedisClient, key: str, line: s
     assert client.pipeline("MULTI", f"SET {key} 1", line, f"GET {key}") == [OK, QUEUED, reply, None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("count", "size"), [(ARGUMENTS_MAX // 2, 1), (1, REQUEST_BYTES_MAX // 2)])
 def test_a_block_has_the_limits_of_a_request(client: RedisClient, key: str, count: int, size: int) -> None:
     command = ("RPUSH", key, *[bytes(size)] * count)

@@ -60,6 +60,7 @@ def revived_keys(sim, keys):
     return [key for key, found in sim.client().get_many(keys, r=3).items() if found.exists]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("copied", "departed"), [("a", "b"), ("c", "ab")])
 def test_a_copy_learns_of_the_departures_from_a_member_table(copied, departed):
     sim, copy = grown_with_copy(copied)
@@ -75,6 +76,7 @@ def test_a_copy_learns_of_the_departures_from_a_member_table(copied, departed):
     assert {partition.loss_at_ms for partition in partitions.values()} == {0}
 
 
+@pytest.mark.slow
 def test_a_copy_hears_a_rumor_of_the_removal_before_any_member_table():
     """A node of the previous release relays a removal, with its layout and all members."""
     sim, copy = grown_with_copy("a")

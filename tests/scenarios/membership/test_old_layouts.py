@@ -95,6 +95,7 @@ def test_a_copy_of_the_single_node_imposes_neither_its_rounds_nor_its_registers(
     assert (values(sim), values(sim, "stock")) == ({None if reaps else "old"}, {"new"})
 
 
+@pytest.mark.slow
 def test_a_crash_between_saving_the_layout_and_the_next_commit_changes_nothing():
     sim = with_busy_copy_of_the_single_node()
     disk = sim.simulation.disks["a"]

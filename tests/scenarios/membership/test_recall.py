@@ -45,6 +45,7 @@ def decide_without_one_voter(sim, joining):
     return unaware[0]
 
 
+@pytest.mark.slow
 def test_a_layout_that_only_a_new_member_has_is_not_decided_again():
     sim = simulate(nodes=3, partitions=4)
     unaware = decide_without_one_voter(sim, joining="d")
@@ -63,6 +64,7 @@ def test_a_layout_that_only_a_new_member_has_is_not_decided_again():
     assert {layout_of(sim, name).places for name in "abcd"} == {decided.places}
 
 
+@pytest.mark.slow
 def test_a_copy_of_a_voter_does_not_undo_its_vote():
     """The copy is from the node's last run, so no peer remembers a later start."""
     sim = simulate(nodes=3, partitions=4)
@@ -135,6 +137,7 @@ def test_the_status_names_a_live_member_that_cannot_save_its_promise():
     assert "rebalance.awaits_members" not in describe(sim, "a").counters
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "remedy",
     [
@@ -185,6 +188,7 @@ def test_the_status_does_not_advise_removing_a_member_that_others_reach():
     assert notice.endswith(": repair the network to c")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "sync_ms"), [(4, 2), pytest.param(12, 20, marks=pytest.mark.slow)])
 def test_a_moved_cluster_waits_quietly_for_its_last_node_and_then_changes_its_layout(nodes, sync_ms):
     sim = simulate(nodes=nodes, partitions=8)

@@ -58,6 +58,7 @@ def events_of(sim, name, *, since_ms):
     return [event.name for at_ms, node, event in sim.simulation.notes if node == name and at_ms >= since_ms]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["owner", "other member"])
 def test_an_old_copy_learns_of_the_new_owners_together_with_the_removal_of_the_old_ones(source):
     sim = cluster_with_waiting_node()
@@ -91,6 +92,7 @@ def test_an_old_copy_learns_of_the_new_owners_together_with_the_removal_of_the_o
     assert "partitions.settled_unproven" not in events
 
 
+@pytest.mark.slow
 def test_an_old_copy_learns_of_the_new_members_together_with_the_layout_in_a_rumor():
     sim = simulate(nodes=3, partitions=16)
     copy_of_a = sim.simulation.disks["a"].copy()

@@ -108,6 +108,7 @@ def test_a_peer_at_another_address_gets_a_new_connection() -> None:
         assert new.recv_multipart()[1] == b"hello"
 
 
+@pytest.mark.slow
 def test_frames_sent_before_a_reconnect_still_arrive() -> None:
     frames = [b"%d" % number + bytes(200_000) for number in range(100)]
     with leak_checked_context() as context, peer(context, "tcp://127.0.0.1:*") as b, sending(context) as node:
@@ -168,6 +169,7 @@ def test_a_peer_is_reached_by_name_while_another_lookup_stalls() -> None:
         assert [b"full", b"c"] in [parts[:2] for parts in waiting(node.evidence, 100)]
 
 
+@pytest.mark.slow
 def test_a_connection_follows_a_dns_change() -> None:
     with (
         leak_checked_context() as context,

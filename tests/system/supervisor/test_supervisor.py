@@ -25,6 +25,7 @@ with Signals() as signals, ProcessTree() as tree:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.starts_process
 @pytest.mark.skipif(sys.platform != "linux", reason="the supervisor needs /proc")
 @pytest.mark.parametrize(

@@ -203,6 +203,7 @@ def test_relays_are_chosen_at_random() -> None:
     assert len(asked) == 4
 
 
+@pytest.mark.slow
 def test_probes_in_flight_are_bounded_and_a_suspect_waits_for_its_turn() -> None:
     names = [f"m{number:02}" for number in range(60)]
     a = Cluster(*names)
