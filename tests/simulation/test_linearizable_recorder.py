@@ -94,6 +94,23 @@ def test_a_call_becomes_the_operation_that_its_client_observed(message, outcome,
 
 
 @pytest.mark.parametrize(
+    ("outcome", "counted_from_ms"),
+    [(Done(ID, version_context(0, b"k")), 900), (ConditionFailed(ID, OLD), 20), (DeadlinePassed(10, 1, ""), 20)],
+    ids=["released", "lost", "unknown"],
+)
+def test_a_restart_extends_a_lease_only_if_a_later_call_has_found_it(outcome, counted_from_ms):
+    recorder = Recorder(Simulation(1))
+    acquire = replace(compare_and_set(ttl_ms=70), is_lease=True)
+    recorder.calls.append(RecordedCall("c", acquire, called=10, returned=20, outcome=Mutated(ID, 6, 1)))
+    release = make_delete("k", "b", context=NEW)
+    recorder.calls.append(RecordedCall("c", release, called=950, returned=960, outcome=outcome))
+
+    acquisition, _ = recorder.history(lease_starts=[900, 2_000])
+
+    assert acquisition.expires_by == counted_from_ms + 70 + SKEW_MS
+
+
+@pytest.mark.parametrize(
     ("message", "outcome"),
     [
         (ListKeys(ID, "", 0, BUCKET, 0), KeysListed(ID, (b"k",), b"k", more=True)),

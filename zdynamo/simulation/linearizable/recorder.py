@@ -81,12 +81,8 @@ class Recorder:
         return replace(operation, expires_after=after - tolerance(after), expires_by=by + tolerance(inf))
 
     def _last_seen_ms(self, key: bytes, version: int | None) -> float:
-        """Return when the last call that reported this version of a key returned."""
-        return max(
-            call.returned
-            for call in self.calls
-            if call.request.key == key and _answer(call.outcome).get("version") == version
-        )
+        """Return when the last call that found this version of a key returned."""
+        return max(call.returned for call in self.calls if call.request.key == key and _has_found(call, version))
 
     def _watched_put(self, put: Operation, watched_at: float, tolerance: ClockTolerance) -> Operation:
         """Describe a put that copies the expiry of a read, and fails after any change to the key."""
@@ -108,6 +104,13 @@ class Recorder:
             for touch in touches
             if touch.called < put.returned
         )
+
+
+def _has_found(call: RecordedCall, version: int | None) -> bool:
+    """Return True if a call has reported this version, or has succeeded on the condition that the key has it."""
+    answer = _answer(call.outcome)
+    is_met = "outcome" not in answer and _arguments(call.request).get("if_version") == version
+    return is_met or answer.get("version") == version
 
 
 def _arguments(request: DataRequest) -> dict[str, Any]:
