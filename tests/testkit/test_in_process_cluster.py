@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from support.clusters import eventually
 
 from zdynamo.errors import RequestError
 from zdynamo.testkit.cluster import InProcessCluster, NotReady
@@ -142,6 +143,17 @@ def test_a_cluster_stops_while_a_node_is_leaving(zdynamo_cluster_factory: Factor
         cluster.leave("b", fewer_copies=True)
 
     assert cluster.context.closed
+
+
+@pytest.mark.slow
+def test_stopping_a_node_that_has_just_left_is_no_error(zdynamo_cluster_factory: Factory) -> None:
+    with zdynamo_cluster_factory(nodes=2) as cluster:
+        cluster.leave("b", fewer_copies=True)
+        eventually(lambda: not all(thread.is_alive() for thread in cluster._servers["b"]._threads))
+
+        cluster.stop("b")
+
+        assert cluster.client("a").put("key", "value")
 
 
 @pytest.mark.slow
