@@ -110,6 +110,17 @@ def test_a_restart_extends_a_lease_only_if_a_later_call_has_found_it(outcome, co
     assert acquisition.expires_by == counted_from_ms + 70 + SKEW_MS
 
 
+def test_an_unrelated_success_is_no_evidence_of_a_lease_whose_acquisition_has_an_unknown_outcome():
+    recorder = Recorder(Simulation(1))
+    acquire = replace(compare_and_set(ttl_ms=70), is_lease=True)
+    recorder.calls.append(RecordedCall("c", acquire, called=10, returned=20, outcome=DeadlinePassed(10, 1, "")))
+    recorder.calls.append(RecordedCall("c", put(), called=950, returned=960, outcome=Done(ID, NEW)))
+
+    acquisition, _ = recorder.history(lease_starts=[900])
+
+    assert acquisition.expires_by == 20 + 70 + SKEW_MS
+
+
 @pytest.mark.parametrize(
     ("message", "outcome"),
     [

@@ -109,7 +109,7 @@ class Recorder:
 def _has_found(call: RecordedCall, version: int | None) -> bool:
     """Return True if a call has reported this version, or has succeeded on the condition that the key has it."""
     answer = _answer(call.outcome)
-    is_met = "outcome" not in answer and _arguments(call.request).get("if_version") == version
+    is_met = version is not None and "outcome" not in answer and _arguments(call.request).get("if_version") == version
     return is_met or answer.get("version") == version
 
 
