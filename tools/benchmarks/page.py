@@ -59,7 +59,7 @@ RESULTS = {
 }
 FEATURES = {"survey": Section(survey, render_survey, survey.Options())}
 SIZING = {
-    "capacity": Section(capacity, render_capacity, capacity.Options(only="real", durability="interval")),
+    "capacity": Section(capacity, render_capacity, capacity.Options(only="real")),
     "volume": Section(volume, render_volume, volume.Options(keys=3_000_000, steps=("load", "crash", "backup"))),
     "memory": Section(memory, render_memory, memory.Options()),
     "expiry": Section(expiry, render_expiry, expiry.Options()),

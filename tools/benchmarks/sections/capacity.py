@@ -8,10 +8,10 @@ from benchmarks.cluster_size.capacity import KEYS, Result, implied_capacity
 from benchmarks.cluster_size.workloads import IN_FLIGHT_PER_NODE
 from zdynamo.plurals import counted
 
-METHOD = """`tools/bench.py capacity --only real --durability interval` measures the CPU time of a request on all nodes
-together, less their idle use, in {rounds}. The RocksDB nodes share one core. Only linearizable puts wait for fsync, so
-other puts cost less than by default. The load generator keeps {in_flight} requests in flight per node, for {keys:,}
-keys. It uses one client per request (*many*), or one *pipelining* client per three nodes."""
+METHOD = """`tools/bench.py capacity --only real` measures the CPU time of a request on all nodes together, less their
+idle use, in {rounds}. The RocksDB nodes share one core, and puts wait for fsync. The load generator keeps {in_flight}
+requests in flight per node, for {keys:,} keys. It uses one client per request (*many*), or one *pipelining* client per
+three nodes."""
 CAPACITY = """The last column divides the capacity of {largest} nodes by that of {smallest}, if each node had its own
 core. **This capacity is implied by the CPU time of the busiest node, not measured on separate machines.** Sharing a
 core adds costs, so the result can differ by a factor of two between hosts."""

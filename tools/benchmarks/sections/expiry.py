@@ -8,10 +8,10 @@ from benchmarks.sizing.expiry import Result
 from benchmarks.volume import expiry
 
 METHOD = """`tools/bench.py expiry` keeps {options.in_flight:,} puts of new keys in flight, each with a TTL of
-{options.ttl_ms:,} ms, so reaping competes with the puts. The nodes have `durability = "interval"`. Each bucket has one
-run on a new cluster. The rate is the median and the range of {intervals} intervals in the second half of the run. The
-backlog is the number of keys that await reaping on the node that has the most. It includes the tombstones that a
-linearizable bucket keeps for 60 s."""
+{options.ttl_ms:,} ms, so reaping competes with the puts. Each bucket has one run on a new cluster with the default
+settings. The rate is the median and the range of {intervals} intervals in the second half of the run. The backlog is
+the number of keys that await reaping on the node that has the most. It includes the tombstones that a linearizable
+bucket keeps for 60 s."""
 HEADER = ["Bucket", "Seconds", "Puts per second", "Backlog at half time", "Backlog at the end", "Failed puts"]
 HALF = expiry.ROWS // 2
 

@@ -10,8 +10,8 @@ from benchmarks.open_loop.targets import CURRENT
 
 INTRODUCTION = """The Dynamo paper's example of a service level is a p99.9 of 300 ms at 500 requests per second.
 `tools/bench.py service-level` stores {keys:,} keys on each of three RocksDB nodes. One `AsyncClient` sends {rate:,.0f}
-requests per second, half gets and half puts, regardless of the responses. Reads are eventually consistent, and with
-`durability = "interval"`, puts do not wait for fsync. Latencies are in milliseconds."""
+requests per second, half gets and half puts, regardless of the responses. Reads are eventually consistent, and puts
+wait for fsync. Latencies are in milliseconds."""
 METHOD = """Each situation is measured {times}, on a new copy of the data. A failed request also misses the service
 level. In a compaction, all nodes rewrite their whole stores at the same time. A wave lasts from the expiry time until
 every node has removed its keys. A join lasts from the start of a fourth node until the former owners have removed the

@@ -66,7 +66,7 @@ def run(options: Options) -> Result:
 
 def measure(options: Options) -> Result:
     """Apply the load to a new cluster. Raises: ClusterFailed."""
-    with running_cluster("expiry", memory=False, environment={"ZDYNAMO_STORAGE_DURABILITY": "interval"}) as cluster:
+    with running_cluster("expiry", memory=False) as cluster:
         with Client(*cluster.addresses, deadline_ms=int(READY_SECONDS * 1000)) as client:
             client.create_bucket(BUCKET, consistency=options.consistency)
         return asyncio.run(_write_and_observe(cluster, options))
