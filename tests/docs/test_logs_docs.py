@@ -7,6 +7,8 @@ from functools import cache
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 FOLDERS = ("core", "server", "cli", "http", "gateway", "redis")
 SOURCES = [path for folder in FOLDERS for path in sorted((ROOT / "zdynamo" / folder).rglob("*.py"))]
@@ -66,6 +68,7 @@ def logged() -> set[Event]:
     return set().union(*(events_of(path) for path in SOURCES))
 
 
+@pytest.mark.slow
 def test_every_event_that_is_logged_is_in_the_catalogue_with_its_level() -> None:
     documented = catalogue()
     levels = {event: {level for name, level in documented.items() if fnmatch(name, event.name)} for event in logged()}

@@ -38,12 +38,14 @@ def of_json(part: Any) -> Any:
     return [of_json(item) for item in part] if isinstance(part, list) else part
 
 
+@pytest.mark.slow
 def test_the_page_is_up_to_date(generator: dict[str, Any]) -> None:
     page = (ROOT / "docs" / "reference" / "protocol.md").read_text()
 
     assert page == generator["page"](page), "run `make protocol`"
 
 
+@pytest.mark.slow
 def test_the_schema_is_up_to_date(generator: dict[str, Any]) -> None:
     assert generator["SCHEMA"].read_text() == generator["admin_schema"](), "run `make protocol`"
 

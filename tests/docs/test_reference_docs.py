@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from generate import cli_reference, python_reference
 
 import zdynamo
@@ -12,10 +13,12 @@ from zdynamo.cli.main import COMMANDS
 OPERATIONS = Path(__file__).parents[2] / "docs" / "reference" / "operations.md"
 
 
+@pytest.mark.slow
 def test_the_python_reference_is_current():
     assert python_reference.PAGE.read_text() == python_reference.markdown(), "run `make reference`"
 
 
+@pytest.mark.slow
 def test_the_command_reference_is_current():
     assert cli_reference.PAGE.read_text() == cli_reference.markdown(), "run `make reference`"
 
