@@ -43,11 +43,11 @@ def test_a_request_that_arrives_alone_costs_many_times_as_much(operation):
     assert alone.nodes_us > 5 * pipelined.nodes_us
 
 
-def test_three_nodes_use_about_half_a_core_at_the_stated_rate():
+def test_three_nodes_use_about_one_core_at_the_stated_rate():
     healthy = [row for row in saved_result("service-level").results if row.work == "healthy"]
 
-    assert stated_number("half a core at", "requests") == round(median(row.ops_s for row in healthy), -1)
-    assert 0.3 < median(row.node_cores for row in healthy) < 0.7
+    assert stated_number("one core at", "requests") == round(median(row.ops_s for row in healthy), -1)
+    assert 0.8 < median(row.node_cores for row in healthy) < 1.2
 
 
 def test_the_overhead_per_key_covers_the_measured_store():
