@@ -38,6 +38,10 @@ def all_rights(session):
     return RIGHTS
 
 
+def present_rights(session):
+    return [name for name in RIGHTS if name in session]
+
+
 def remove_user(find_rights, session):
     """Remove the user and the rights, which is enough unless pages overlap."""
     for name in USER, *find_rights(session):
@@ -92,7 +96,7 @@ def check_overlap(site, client, seed):
     browser = Browser(site, client)
     first_user = random.choice(["ann", "ann", None])
     every_page = random.choice([[], [stamp], [READS[0]], [READS[0], stamp], [count_visit]])
-    find_rights = random.choice([rights_in, all_rights])
+    find_rights = random.choice([rights_in, all_rights, present_rights])
     welcome = [lambda session: session.update({"banner": "Hello"}), *every_page]
     browser.open(Tab(welcome + [partial(log_in, first_user, find_rights)] * bool(first_user)))
     login, logout, other = kinds_of_pages(find_rights, random.choice(READS))
@@ -104,7 +108,9 @@ def check_overlap(site, client, seed):
     # As the guide states, such a page can be discarded if no known field names the user. Its removals still apply.
     is_contested = count_visit in every_page and (USER == UNKNOWN_FIELD or not (first_user or logins))
     misses_new_id = rotations and any(tab not in rotations for tab in logins)
-    loses_new_id = len(rotations) == 3 or (len(rotations) == 2 and (find_rights is all_rights or stamp in every_page))
+    loses_new_id = len(rotations) == 3 or (
+        len(rotations) == 2 and (find_rights is not rights_in or stamp in every_page)
+    )
     may_be_discarded = is_contested or (USER == UNKNOWN_FIELD and logins and (misses_new_id or loses_new_id))
     has_logged_in = False
 
@@ -122,9 +128,7 @@ def check_overlap(site, client, seed):
         has_logged_out = any(
             tab.loaded[USER] in users if USER in tab.loaded else "log out" in tab.steps for tab in finished_logouts
         )
-        moving = [tab for tab in rotations if not (tab.is_done and tab in logouts)]
-        is_delayed = len(moving) > 1 and not all(tab.is_done for tab in moving)  # As the guide states.
-        if first_user and has_logged_out and not is_delayed:
+        if first_user and has_logged_out:
             assert first_user not in [session.get(USER) for session in sessions], "a logout holds"
         has_logged_in |= finished in logins and browser.read(browser.cookie).get(USER, first_user) != first_user
 

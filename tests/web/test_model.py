@@ -5,6 +5,8 @@ from copy import deepcopy
 
 import pytest
 
+from zdynamo.protocol.linearizable import CONTENT_TYPE_MAX
+from zdynamo.web.history import History
 from zdynamo.web.model import Baseline, Changes, Format, Page
 
 FORMAT = Format(lambda data: json.dumps(data).encode(), json.loads, "lifetime")
@@ -15,7 +17,8 @@ ADMIN = {"who": 1, "is_admin": True}  # The stores do not know the name of this 
 FORM = {"username": "ann"}  # A login form has remembered it.
 DJANGO = {"_auth_user_id": "1"}
 PROFILE = {"user": {"id": 7, "name": "ann", "token": 1}}
-REFRESHED = {"user": {"id": 7, "name": "Ann", "token": 2}}
+REFRESHED = {"user": {"id": 7, "name": "ann", "token": 2, "last_seen": 5}}
+OTHER_TENANT = {"user": {"id": 7, "name": "ann", "token": 1, "tenant": 2}}
 NAMESAKE = {"user": {"id": 8, "name": "ann", "token": 1}}
 NO_ID = {"user": {"token": 1}}
 
@@ -58,6 +61,11 @@ MERGES = {
         changes({"who": 1}, reads("is_admin"), who=2),
         {"who": 1, "is_admin": True},
         {"who": 1, "is_admin": True},
+    ),
+    "a login that removes a new right": (
+        changes({"who": 1}, "is_admin", who=2),
+        ADMIN | VISITOR,
+        VISITOR | {"who": 2},
     ),
     "a page that has found no user": (changes(VISITOR, reads("who"), a=1), VISITOR | ADMIN, VISITOR | ADMIN | {"a": 1}),
     "a removal after an outdated read": (changes(VISITOR | ADMIN, reads("cart"), "who", "is_admin", a=1), ADMIN, {}),
@@ -106,6 +114,24 @@ MERGES = {
     "a refresh of the user after a page": (changes(PROFILE, **REFRESHED), PROFILE | VISITOR, REFRESHED | VISITOR),
     "a page after a refresh of the user": (changes(PROFILE, cart=1), REFRESHED, REFRESHED | VISITOR),
     "two logins whose dicts have the same ID": (changes({}, **PROFILE), REFRESHED | {"is_admin": True}, PROFILE),
+    "a right after a change of the tenant": (changes(PROFILE, may_pay=True), OTHER_TENANT, OTHER_TENANT),
+    "a change of the tenant after a right": (changes(PROFILE, **OTHER_TENANT), PROFILE | {"may_pay": 1}, OTHER_TENANT),
+    "a change of the tenant after a logout": (changes(PROFILE, **OTHER_TENANT), {}, {}),
+    "a logout that has found a right unset": (
+        changes(ANN | {"may_pay": False}, reads("may_pay"), "user"),
+        ANN | {"may_pay": True},
+        VISITOR | {"may_pay": False},
+    ),
+    "a logout that tests for a right after another login": (
+        changes({"who": 3}, reads("is_admin"), "who"),
+        ADMIN,
+        {},
+    ),
+    "a visitor's logout that tests for a right after a login": (
+        changes(VISITOR, reads("is_admin"), "who", "cart"),
+        VISITOR | ADMIN,
+        ADMIN,
+    ),
     "a refresh after a logout": (changes(PROFILE, **REFRESHED), {}, {}),
     "a refresh after another login": (changes(PROFILE, **REFRESHED), NAMESAKE, NAMESAKE),
     "a right after another login with a dict": (changes(PROFILE, may_pay=True), NAMESAKE, NAMESAKE),
@@ -152,6 +178,53 @@ def test_a_right_does_not_outlast_an_unknown_user_however_its_page_has_read_that
     later = changes({"who": 1}, READS[name], may_pay=True)
 
     assert later.merge({}) == {}
+
+
+def saved(loaded, *steps, **assigned):
+    """Return the data and the history that a page stores."""
+    page = load(loaded)
+    for step in steps:
+        step(page)
+    page.update(assigned)
+    return page._data(), History.decode(FORMAT.record(page, page._data(), History()).encode())
+
+
+@pytest.mark.parametrize("name", READS)
+@pytest.mark.parametrize("unset", [{}, {"is_admin": False}])
+def test_a_logout_that_tests_for_a_right_removes_one_that_was_just_granted_to_an_unknown_user(name, unset):
+    stored, history = saved({"who": 1} | unset, READS[name], is_admin=True)
+    logout = changes({"who": 1} | unset, reads("is_admin"), "who")
+
+    assert logout.merge(stored, history) == logout.follow(stored, history) == {}
+
+
+def test_a_login_that_tests_for_a_right_replaces_an_unknown_user_who_has_just_received_it():
+    stored, history = saved({"who": 1}, reads("who"), is_admin=True)
+
+    assert changes({"who": 1}, reads("is_admin"), who=2).merge(stored, history) == {"who": 2}
+
+
+def test_removing_a_field_does_not_end_a_login_that_has_not_depended_on_it():
+    stored, history = saved({"banner": 1, "next": "/"}, reads("next"), **ADMIN)
+    dismissal = changes({"banner": 1, "next": "/"}, reads("who"), "banner")
+
+    assert dismissal.merge(stored, history) == ADMIN | {"next": "/"}
+
+
+def test_a_history_forgets_the_fields_that_the_session_no_longer_has():
+    granted = History().after_save(["who", "is_admin", "a"], assigned=["is_admin", "a"], inputs=["who"])
+
+    assert granted.after_save(["a"], assigned=[], inputs=[]).inputs == {"a": []}
+
+
+def test_beyond_the_limit_of_a_content_type_every_field_depends_on_every_other():
+    names = [f"field {number}" for number in range(50)]
+
+    content_type = History("former", 7).after_save(names, assigned=names, inputs=names).encode()
+
+    assert len(content_type) <= CONTENT_TYPE_MAX
+    assert History.decode(content_type)[:2] == ("former", 7)
+    assert History.decode(content_type).depends(["field 3"], on=["field 4"])
 
 
 def test_a_change_in_place_depends_on_every_read():

@@ -278,3 +278,31 @@ def test_every_call_fails_without_a_majority(store, zdynamo_simulation):
     for steps in store.sessions.load("id"), store.sessions.save(page, "id", 60), store.sessions.delete("id"):
         with pytest.raises(RequestError):
             store.run(steps)
+
+
+def test_a_new_id_does_not_take_over_a_copy_whose_session_has_ended(store):
+    def log_out_and_move():
+        store.log_out()
+        assert not store.save(later, "later")
+
+    later = store.load()
+    steps = store.sessions.save(store.load(), "first", 600)
+
+    # The first page stores its copy, links it, and tries to delete the former ID.
+    store.run(interleaved(steps, wait, wait, log_out_and_move, *[wait] * 7))
+
+    assert store.load("later") == store.load("first") == {}
+
+
+def test_a_logout_that_tests_for_a_right_removes_one_that_an_unknown_user_has_just_received(store):
+    store.save(Page({"who": "ann"}), "other")
+    logout = store.load("other")
+    grant = store.load("other")
+    grant["is_admin"] = grant["who"] == "ann"
+    store.save(grant, "other")
+
+    assert "is_admin" not in logout
+    del logout["who"]
+    store.save(logout, "other")
+
+    assert store.load("other") == {}

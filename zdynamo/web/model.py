@@ -5,7 +5,8 @@ none of this until the page *saves*. Without an overlapping page, a save stores 
 
 1. A save changes only the fields that its page has written. A removal is a write, even if the field was absent.
 2. Fields stay with their user. Two logins never merge, and a page adds nothing once its user has left. If no known
-   field names the user, any field may: a page whose writes depend on an *outdated* read keeps only its removals.
+   field names the user, any field may: a page whose writes depend on an *outdated* read keeps only its removals. But
+   if the value that it missed depends on a field that it changes, it may be a logout, and removes the new fields.
 3. A session that was cleared or has *expired* stays ended, and a replaced ID stays invalid. Saves there are discarded.
 4. Removals and `clear` follow a session to its later IDs, the *successors*.
 5. A page with a replaced ID never receives a successor's values. If it logs in, it starts a separate session. If it
@@ -13,13 +14,18 @@ none of this until the page *saves*. Without an overlapping page, a save stores 
 6. An emptied session is absent for every later page. The pages that have already loaded it can still save.
 """
 
+import re
 from collections.abc import Callable, Iterator, KeysView
 from typing import Any, NamedTuple
 
+from zdynamo.web.history import EVERY_FIELD, History
+
 # The first group that a session uses names its user. The fields of Django and Flask-Login take precedence.
 USER_FIELDS = (frozenset({"_auth_user_id", "_user_id"}), frozenset({"user", "user_id"}), frozenset[str]())
-# If the user is a dict, the first of these keys identifies it. The other keys may change during a login.
+# If the user is a dict, a change of the first of these keys is a login. A change of a token or a time keeps the user.
+# Any other change may replace the user, for example with that of another tenant.
 ID_KEYS = ("id", "sub", "pk", "uid", "user_id", "username", "email", "name")
+TOKEN_OR_TIME = re.compile(r"token|nonce|time|seen|expir|_at$|^(exp|iat)$", re.IGNORECASE)
 OTHER_FIELDS = {"_csrftoken", "_messages", "csrf_token", "_flashes"}  # Django and Flask keep no user in these.
 # These stand for fields that a page cannot name, because it has not loaded them.
 CLEARED = object()  # Among the touched names: the page has removed every field.
@@ -36,6 +42,8 @@ class Baseline(NamedTuple):
     version: int = 0  # Zero if the session was absent.
     value: bytes = b""  # The page's serialized data.
     expires_ms: int = 0  # By the nodes' clocks. Zero after a save, whose response does not report it.
+    revision: int = 0  # Zero after a save too. A new value has its version as its revision.
+    history: History = History()
     is_emptied: bool = False  # The page's save has left the stored session without fields.
 
 
@@ -134,6 +142,17 @@ class Format(NamedTuple):
     def is_empty(self, data: Data) -> bool:
         return dict.keys(data) <= {self.expiry_field}
 
+    def record(self, page: Page, saved: Data, history: History) -> History:
+        """Return the history after a page's save. If a known field names the user, no rule needs the page's reads."""
+        if any(saved.get(name) for group in self.user_fields for name in group):
+            return history._replace(inputs={})
+        # A change in place is not recorded, so any read may have preceded it.
+        read = page._read & saved.keys() - {self.expiry_field}
+        mutable = {name for name in read if not isinstance(saved[name], str | bytes | int | float | None)}
+        inputs = page._read if mutable else page._inputs
+        inputs = {EVERY_FIELD} if LISTED in inputs and SWEPT not in page._touched else inputs & read
+        return history.after_save(saved, page._touched | mutable, inputs)
+
     def changed_names(self, before: Data, after: Data) -> set[str]:
         """Return the fields that were added, removed or changed."""
         names = before.keys() ^ after.keys()
@@ -155,13 +174,14 @@ class Changes:
         self._loaded = format.decode(page._baseline.value) if page._baseline.value else {}
         self._data = format.decode(format.encode(page._data()))
         self._changed = format.changed_names(self._loaded, self._data)
+        self._read = page._read
         users = set().union(*format.user_fields)
         # A page that has found no user, and stores None or the like for that, does not log out.
         defaults = users & page._inputs & self._data.keys() - _present(self._data) - _present(self._loaded)
         self.written = (self._changed | page._touched) - defaults
         self.is_cleared = CLEARED in page._touched
         # Repeating the loaded user, or changing its attributes, is no login.
-        self._refreshed = users & self._changed & _same_users(self._loaded, self._data, if_unknown=True)
+        self._refreshed = users & self._changed & _same_ids(self._loaded, self._data)
         unassigned = _present(self._loaded) - page._touched | self._refreshed
         self._assigned = (_present(self._data) & self._changed) - unassigned
         # A change in place is not recorded, so any read may have preceded it.
@@ -177,21 +197,21 @@ class Changes:
         """Return True if the page assigns a known user. The other sessions can show that its field names none."""
         return bool(self._user_fields(*others) & self._assigned)
 
-    def merge(self, stored: Data) -> Data:
+    def merge(self, stored: Data, history: History = History()) -> Data:  # noqa: B008 - it is immutable
         """Return the result of saving the page into its session."""
         if self.is_cleared:
             return self._data
-        if not self._user_fields(stored) and self._is_outdated(stored):
-            return self.follow(stored)
-        return self._apply(self.written, stored)
+        if not self._user_fields(stored) and self._is_outdated(stored, history):
+            return self.follow(stored, history)
+        return self._apply(self.written, stored, history)
 
-    def follow(self, successor: Data) -> Data:
+    def follow(self, successor: Data, history: History = History()) -> Data:  # noqa: B008
         """Return a successor without the fields that the page has removed."""
-        return self._apply(self.removed, successor)
+        return self._apply(self.removed, successor, history)
 
-    def can_take_over(self, successor: Data) -> bool:
+    def can_take_over(self, successor: Data, history: History = History()) -> bool:  # noqa: B008
         """Return True if the page has itself loaded or overwritten every value of the successor, except for a user."""
-        merged = self.merge(successor)
+        merged = self.merge(successor, history)
         has_new_values = self._format.changed_names(self._data, merged) & merged.keys()
         return not (has_new_values or self.logs_in(successor) or self._has_new_user(successor))
 
@@ -205,7 +225,7 @@ class Changes:
         """Return None for a successor that the page's login ends. Its cookie could otherwise replace the login's."""
         return successor if self._has_new_user(successor) else None
 
-    def _is_outdated(self, stored: Data) -> bool:
+    def _is_outdated(self, stored: Data, history: History) -> bool:
         """Return True if the page's assignments may belong to another user than those of the stored session."""
         loaded = _present(self._loaded) - self._ignored
         theirs = self._format.changed_names(self._loaded, stored) - self._ignored
@@ -214,17 +234,21 @@ class Changes:
             inputs |= self._loaded.keys() ^ stored.keys()
         if not self._changed & loaded:  # The page replaces no user, so the fields that it found absent are no rights.
             inputs &= loaded
+        inputs -= self.written - self._changed - self._loaded.keys()  # The page removes these, whatever their value.
         inputs |= self._assigned - loaded  # Two logins add the same field.
         times = {name for name in self._changed if type(stored.get(name)) is float}  # Such a field names no user.
         conflicts = theirs & self._format.changed_names(self._data, stored) - times
         if conflicts & (inputs | self.written - self._changed) & loaded - _present(stored):  # It may be a logout.
             return True
         # If the page overwrites all assignments of the others, nothing of another user remains.
-        return bool(conflicts & inputs and theirs & _present(self._sweep(self.written, stored)) - self.written)
+        return bool(conflicts & inputs and theirs & _present(self._sweep(self.written, stored, history)) - self.written)
 
-    def _apply(self, written: set[Any], stored: Data) -> Data:
+    def _apply(self, written: set[Any], stored: Data, history: History) -> Data:
         fields = self._user_fields(stored)
-        stored = self._sweep(written, stored)
+        stored = self._sweep(written, stored, history)
+        if not fields and self._missed(stored) - self._loaded.keys():
+            # Removing only some additions could leave a right without a user.
+            written = written & (self._loaded.keys() | self._data.keys())
         written = written - (fields & self._refreshed & self._differing_users(self._loaded, stored))
         differing = self._differing_users(self._data, stored)
         their_user = fields & _present(stored)
@@ -234,20 +258,37 @@ class Changes:
             repeated = (self._loaded.keys() - self._changed) | (fields - self._assigned)
             written = written - (repeated - _present(stored))
         if replaces_user:  # The page's login replaces another, but undoes no removal.
-            restored = stored | {name: self._loaded.get(name) for name in _present(stored)}
-            stored = {name: value for name, value in restored.items() if name in self._loaded}
-        elif contested:  # The page logs out. A field that it has never seen may be a right of that user.
-            stored = {name: value for name, value in stored.items() if name in self._loaded}
+            stored = self._revert(stored, _present(stored))
+        elif contested:  # The page logs out. A field or value that it has never seen may be a right of that user.
+            stored = self._revert(stored, self._missed(stored))
         elif (fields & _present(self._data) & differing) - written:  # Another page has replaced or removed the user.
             written = set() if their_user else written & stored.keys()
         kept = {name: value for name, value in stored.items() if name not in written}
         return kept | {name: value for name, value in self._data.items() if name in written}
 
-    def _sweep(self, written: set[Any], stored: Data) -> Data:
-        """Remove the fields that the page could not list, if it may have searched for the rights of an unknown user."""
-        if SWEPT not in written or self._user_fields(stored):
+    def _missed(self, stored: Data) -> set[str]:
+        """Return the fields that the page has read and left, and that other pages have assigned since."""
+        theirs = self._format.changed_names(self._loaded, stored) & _present(stored) - self._ignored - self.written
+        return theirs if LISTED in self._read else theirs & self._read
+
+    def _revert(self, stored: Data, names: set[str]) -> Data:
+        """Return a session without the fields that other pages have added, and with the loaded values of `names`."""
+        return {name: self._loaded[name] if name in names else stored[name] for name in stored if name in self._loaded}
+
+    def _sweep(self, written: set[Any], stored: Data, history: History) -> Data:
+        """Remove the fields of other pages, if this one may have missed the rights of an unknown user."""
+        if self._user_fields(stored):
             return stored
-        unseen = self._format.changed_names(self._data, stored) - self._loaded.keys() - self._ignored
+        theirs = self._format.changed_names(self._loaded, stored)
+        kept = _present(stored) - self._ignored
+        removed = self.removed & kept & (self._loaded or stored).keys()
+        missed = self._missed(stored)
+        if not (removed & theirs or history.depends(missed, on=removed)):  # The page is no logout.
+            added = missed - _present(self._loaded)
+            missed = added if history.depends(added, on=written & self._changed & kept - theirs) else set()
+        if not (missed or SWEPT in written):
+            return stored
+        unseen = self._format.changed_names(self._data, stored) - self._loaded.keys() - self._ignored | missed
         return {name: value for name, value in stored.items() if name not in unseen}
 
     def _user_fields(self, *others: Data) -> frozenset[str]:
@@ -259,13 +300,13 @@ class Changes:
         return bool(self._user_fields(other) & _present(other) & self._differing_users(self._loaded, other))
 
     def _differing_users(self, before: Data, after: Data) -> set[str]:
-        """Return the fields that differ, except for those in which a loaded user has only changed attributes."""
-        same = _same_users(before, after, if_unknown=False) & _same_users(self._loaded, after, if_unknown=False)
+        """Return the fields that differ, except for those in which a loaded user has only changed tokens or times."""
+        same = _same_users(before, after) & _same_users(self._loaded, after)
         return self._format.changed_names(before, after) - same
 
 
-def _same_users(before: Data, after: Data, *, if_unknown: bool) -> set[str]:
-    """Return the fields whose two dicts identify the same user. `if_unknown` applies if they share no such key."""
+def _same_ids(before: Data, after: Data, *, if_unknown: bool = True) -> set[str]:
+    """Return the fields whose two dicts have the same ID. `if_unknown` applies if they share no such key."""
     names = set()
     for name, old in before.items():
         if isinstance(old, dict) and isinstance(new := after.get(name), dict):
@@ -273,6 +314,16 @@ def _same_users(before: Data, after: Data, *, if_unknown: bool) -> set[str]:
             if next(matches, if_unknown):
                 names.add(name)
     return names
+
+
+def _same_users(before: Data, after: Data) -> set[str]:
+    """Return the fields whose two dicts have the same ID, and differ only in tokens and times."""
+    names = _same_ids(before, after, if_unknown=False)
+    return {name for name in names if _attributes(before[name]) == _attributes(after[name])}
+
+
+def _attributes(user: Data) -> Data:
+    return {key: value for key, value in user.items() if not TOKEN_OR_TIME.search(str(key))}
 
 
 def _present(data: Data) -> set[str]:
