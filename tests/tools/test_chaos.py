@@ -84,7 +84,7 @@ def test_a_retried_put_may_return_only_after_a_fallback_or_a_lost_disk() -> None
     assert violations(three_nodes, UpgradeSpan(PREVIOUS, 0, 15), *lines) == {"no-resurrection": 1}
 
 
-def test_with_default_quorums_a_stale_read_is_excused_only_in_the_sloppy_bucket_or_before_the_upgrade_ends() -> None:
+def test_with_default_quorums_a_stale_read_is_excused_only_in_the_sloppy_bucket() -> None:
     header = Header("links", 1, 5, is_strict_by_default=True)
 
     def stale_read(bucket: str) -> tuple[Line, ...]:
@@ -93,7 +93,7 @@ def test_with_default_quorums_a_stale_read_is_excused_only_in_the_sloppy_bucket_
 
     assert "regular-reads" in violations(header, *stale_read("default"))
     assert violations(header, *stale_read(SLOPPY)) == {}
-    assert violations(header, UpgradeSpan(PREVIOUS, 0, 3_000), *stale_read("default")) == {}
+    assert "regular-reads" in violations(header, UpgradeSpan(PREVIOUS, 0, 3_000), *stale_read("default"))
     assert violations(replace(header, is_strict_by_default=False), *stale_read("default")) == {}
 
 

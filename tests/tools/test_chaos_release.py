@@ -258,7 +258,7 @@ def test_release_plan_requires_sloppy_quorums_during_a_partition_of_five_nodes()
         (Plan(faults={"retry-storm": {}}), "requires the workload that retries"),
         (Plan(faults={"damaged-block": {}}, memory=True), "damaged-block requires RocksDB"),
         (Plan(steps=0, at_once=2, groups=plans.GroupPlan(sloppy=True)), "groups.sloppy requires"),
-        (Plan(steps=0, upgrade_from="previous", types=plans.TypesPlan()), "set types.sloppy"),
+        (Plan(steps=0, node={"quorum": {"w": 1}}, types=plans.TypesPlan()), "set types.sloppy"),
         (Plan(steps=0, zone_loss=0.1), "set zones to at least 2"),
         (Plan(steps=0, linearizable=plans.LinearizablePlan(sentinel_workers=1)), "requires linearizable.redis_workers"),
         (Plan(steps=0, nodes=2, blackout=True), "blackout requires a quorum"),

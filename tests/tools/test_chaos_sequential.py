@@ -1,11 +1,12 @@
 """The sequential workload of the chaos tool, and its verdicts."""
 
 import re
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 from fault_tests.chaos import Options, load_plan, run
-from fault_tests.experiment.history import BALANCER, FaultRecord, SequentialCall, SequentialHeader
+from fault_tests.experiment.history import BALANCER, SLOPPY_LWW, FaultRecord, SequentialCall, SequentialHeader
 from fault_tests.experiment.plan import Plan, PlanError, SequentialPlan, check
 from fault_tests.experiment.verdict import judge
 from fault_tests.workloads.balanced_workers import _configuration
@@ -85,14 +86,25 @@ def test_a_failed_call_does_not_excuse_an_earlier_wrong_read():
         ({}, {"error": "HTTP outcome_unknown"}, True),
     ],
 )
-def test_behind_the_load_balancer_only_an_open_attempt_excuses_an_undone_delete(put, delete, may_remain):
+@pytest.mark.parametrize("bucket", [SLOPPY_LWW, "default"])
+def test_behind_the_load_balancer_only_an_open_attempt_excuses_an_undone_delete(put, delete, may_remain, bucket):
+    balanced = partial(call, client=BALANCER, bucket=bucket)
     split = FaultRecord(kind="split", what="", at_ms=0, ended_ms=8_000)
     other = call("put", "a", key="other", client=BALANCER), final("a", key="other")
-    lines = split, *other, call("put", "a", client=BALANCER, **put), call("delete", client=BALANCER, **delete)
+    lines = split, *other, balanced("put", "a", **put), balanced("delete", **delete)
+    is_excused = may_remain and (bucket == SLOPPY_LWW or "took_ms" not in put)
 
-    assert violated(*lines, final(), writes=0) == {}
-    assert violated(*lines, final("a"), writes=0) == ({} if may_remain else {"last-call-wins": 1})
-    assert violated(*lines, final("b"), writes=0) == {"last-call-wins": 1}
+    assert violated(*lines, final(bucket=bucket), writes=0) == {}
+    assert violated(*lines, final("a", bucket=bucket), writes=0) == ({} if is_excused else {"last-call-wins": 1})
+    assert violated(*lines, final("b", bucket=bucket), writes=0) == {"last-call-wins": 1}
+
+
+@pytest.mark.parametrize(("error", "violations"), [("", {"last-call-wins": 1}), ("HTTP outcome_unknown", {})])
+def test_behind_the_load_balancer_only_an_unknown_outcome_excuses_siblings(error, violations):
+    other = call("put", "a", key="other", client=BALANCER), final("a", key="other")
+    puts = call("put", "a", client=BALANCER, error=error), call("put", "b", client=BALANCER)
+
+    assert violated(*other, *puts, final("b", "a"), writes=0) == violations
 
 
 def test_a_run_needs_its_planned_writes_and_its_final_reads():

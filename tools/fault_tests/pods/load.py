@@ -32,6 +32,7 @@ def count_calls(lines: Sequence[history.Line]) -> Counter[str]:
 
 
 def main(domain: str, recorder: history.Recorder) -> None:
+    recorder.add(history.Header("kubernetes", seed=0, nodes=3, is_strict_by_default=True))
     with closing(LightLoad([f"zdynamo.{domain}:7400"], recorder, seed=0)) as load:
         service = Targets(lambda: [(f"zdynamo-redis.{domain}", 6379)], load.db, uses_tls=True)
         pods = service._replace(gateways=lambda: [(f"zdynamo-{number}.zdynamo.{domain}", 6379) for number in range(3)])

@@ -1,8 +1,8 @@
-"""The check of the `lww` keys behind the load balancer: each finally has its last acknowledged put or delete."""
+"""The check of the keys behind the load balancer: each finally has its last acknowledged put or delete."""
 
 from collections.abc import Sequence
 
-from fault_tests.experiment.history import FaultRecord, SequentialCall
+from fault_tests.experiment.history import SLOPPY_LWW, FaultRecord, SequentialCall
 from zdynamo.protocol.client import RETRY_MS_MIN
 
 PARTITIONS = ("split", "isolate")
@@ -14,10 +14,14 @@ def allowed_results(writes: Sequence[SequentialCall], faults: Sequence[FaultReco
     allowed: set[tuple[str, ...]] = {()}
     is_exposed = False  # An attempt of an earlier call may still replace the next ones.
     for call in (each for each in writes if not each.is_unwritten):
+        result = (call.value,) if call.kind == "put" else ()
+        is_sloppy = call.bucket == SLOPPY_LWW
         if not (is_exposed or call.error):
             allowed.clear()
-        allowed.add((call.value,) if call.kind == "put" else ())
-        is_exposed |= bool(call.error) or _may_have_late_attempt(call, faults)
+        elif not is_sloppy:  # In the default bucket, concurrent values remain as siblings.
+            allowed |= {siblings + result for siblings in allowed}
+        allowed.add(result)
+        is_exposed |= bool(call.error) or (is_sloppy and _may_have_late_attempt(call, faults))
     return allowed
 
 

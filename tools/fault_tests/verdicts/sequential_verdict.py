@@ -66,7 +66,7 @@ def _judge_balanced(
         summary.exact_balanced_keys += len(allowed) == 1 and any(not call.error for call in writes)
         if not final.is_final:
             yield Violation("progress", "the key was not finally read", key)
-        elif final.siblings not in allowed:
+        elif tuple(sorted(final.siblings)) not in allowed:
             history = "; ".join(f"{_describe(call)} ({call.outcome})" for call in writes)
             yield Violation("last-call-wins", f"the final read returned {list(final.siblings)} after {history}", key)
     if summary.exact_balanced_keys < EXACT_RATIO_MIN * len(by_key):

@@ -1,4 +1,4 @@
-"""Puts and deletes in a sloppy `lww` bucket, through the shipped HAProxy configuration and the nodes' gateways."""
+"""Puts and deletes in the default bucket and a sloppy one, through the shipped HAProxy file and the nodes' gateways."""
 
 import itertools
 import re
@@ -21,6 +21,7 @@ from fault_tests.workloads.sequential_clients import HttpClient, HttpFailed, res
 from fault_tests.workloads.workers import PacedWorker, running
 from zdynamo.cli.devtools.local_cluster import ClusterFailed, free_ports
 from zdynamo.client import Client
+from zdynamo.protocol.keyspace import DEFAULT_BUCKET
 
 CONFIG = Path(__file__).parents[3] / "configs" / "deploy" / "haproxy.cfg"
 SETUP_SECONDS = 60
@@ -48,8 +49,9 @@ class BalancedWorker(PacedWorker):
 
     def step(self) -> None:
         key = f"{self.name}-{next(self._key_numbers)}"
+        bucket = self._random.choice((DEFAULT_BUCKET, SLOPPY_LWW))
         for number, kind in enumerate(self._random.choice(SEQUENCES)):
-            self._record(SequentialCall(kind, SLOPPY_LWW, key, value=f"v{number}", client=BALANCER))
+            self._record(SequentialCall(kind, bucket, key, value=f"v{number}", client=BALANCER))
             if self._stopping.wait(CLOCK_ERROR_S):
                 return
 

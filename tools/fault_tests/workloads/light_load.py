@@ -38,7 +38,7 @@ class LightLoad:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Create the buckets, and run the workers within the context."""
-        self.db.create_bucket(history.STRICT, pr=2, pw=2)  # Also strict after a rollback.
+        self.db.create_bucket(history.STRICT)
         self.db.create_bucket(history.SLOPPY, sloppy=True)
         self.db.create_bucket(history.LWW, conflict="lww")
         self.db.create_bucket(history.LINEARIZABLE, consistency="linearizable")
