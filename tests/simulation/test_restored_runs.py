@@ -1,9 +1,11 @@
 """Runs make a backup under faults, restore it, and check the restored data."""
 
 from collections import Counter
+from functools import partial
 
 import pytest
 
+from zdynamo.admin.checkpointing import Checkpointer
 from zdynamo.simulation.runs import RUNS, RunPlan, run
 
 # The omitted kinds start at the newest level.
@@ -14,7 +16,12 @@ BACKED_UP_KINDS = [kind for kind in RUNS if kind not in ("sequential", "latency"
 @pytest.mark.parametrize("kind", BACKED_UP_KINDS)
 def test_runs_finalize_an_upgrade_and_restore_a_backup(kind):
     wanted = {"backups during a fault", "drops" if kind == "drops" else "restored writes verified"}
-    wanted |= {"runs that begin at level 6", "runs that begin at level 7", "upgrades during a fault"}
+    wanted |= {
+        "runs that begin at level 6",
+        "runs that begin at level 7",
+        "upgrades during a fault",
+        "backups of one moment",
+    }
     reached = Counter()
 
     for seed in range(1, 40):  # Usually, a few are enough.
@@ -47,6 +54,19 @@ def violated_by_a_misdated_backup(kind, seconds, seed):
     done.begin_from_backup()
 
     return {violation.promise for violation in done.violations}
+
+
+@pytest.mark.slow
+def test_a_backup_that_is_not_one_moment_is_a_violation(monkeypatch):
+    # The nodes resume immediately, and the command does not notice.
+    monkeypatch.setattr("zdynamo.simulation.backups.PAUSE_GAPS_MS", (900,))
+    monkeypatch.setattr("zdynamo.core.admin.checkpoints.PAUSE_MS_MAX", 0)
+    monkeypatch.setattr("zdynamo.admin.checkpointing.PAUSE_MS_MAX", 0)
+    monkeypatch.setattr("zdynamo.simulation.backups.Checkpointer", partial(Checkpointer, allow_partial=True))
+
+    results = (run(RunPlan(seed=seed, nodes=6, faults=(), seconds=12, kind="eventual")) for seed in range(1, 20))
+
+    assert any("before its moment" in str(violation) for result in results for violation in result.violations)
 
 
 @pytest.mark.slow

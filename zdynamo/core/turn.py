@@ -69,6 +69,7 @@ class Turn:
         self._disk_space: DiskSpace = "enough"  # The last state that was logged.
         self._syncs = node.store.syncs
         self._marks = node.marks
+        self._checkpoints = node.checkpoints
         self._held = HeldEffects(self._syncs, node.counters, node.generation_of)
 
     @property
@@ -78,6 +79,8 @@ class Turn:
     def begin(self, incoming: Incoming, now: Now) -> None:
         """Step the node with all input and any due timers. `end` returns the effects."""
         self._syncs.now_ms = now.monotonic_ms
+        if self._checkpoints.is_due:
+            self._checkpoints.create_and_pause()
         step, effects = self._node.step, self._effects
         if incoming.waited_ms >= WRITE_WAIT_MS_MAX:
             self._node.congestion.paused_at_ms = now.monotonic_ms
@@ -104,7 +107,7 @@ class Turn:
             self._marks.on_write()
         self._store.commit()
         effects, self._effects = self._effects, []
-        if effects and self._syncs.is_running:
+        if effects and (self._syncs.is_running or self._syncs.is_paused):
             effects = self._held.hold(effects)
         if self._held.queues:
             effects = self._held.release() + effects

@@ -74,3 +74,16 @@ def test_an_old_slow_fsync_no_longer_excuses_late_pongs():
     syncs.now_ms += SAMPLE_AGE_MS_MAX
 
     assert syncs.pong_delay_ms == 0
+
+
+def test_a_paused_schedule_finishes_no_fsync_even_if_there_is_nothing_to_write():
+    syncs = SyncSchedule()
+    syncs.pause(limit_ms=250)
+    syncs.require()
+
+    syncs.update()
+    during = (syncs.finished, syncs.due_ms)
+    syncs.now_ms = 250
+    syncs.update()
+
+    assert (during, syncs.finished, syncs.is_paused) == ((0, 250), 1, False)

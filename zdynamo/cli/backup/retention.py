@@ -6,18 +6,13 @@ from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 
+from zdynamo.admin.checkpointing import REATTACH
 from zdynamo.cli.backup.manifest import UNFINISHED, Manifest, backups_in
 from zdynamo.common.system.durable import rename_durably
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.errors import StoreDamaged
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.server.storage.verify import read_partition_states
-
-REATTACH = (
-    "reattach the disks of the nodes that started empty, or restore them from an earlier backup; meanwhile, --partial "
-    "saves the remaining data; if you accept the loss, move the earlier backups to another directory, and use "
-    "--partial until 24 hours after the empty start"
-)
 
 
 def prune(folder: Path, newest: Path, manifest: Manifest, keep: int | None) -> list[Path]:

@@ -97,9 +97,9 @@ def backup(
 ) -> None:
     """Back up the whole cluster while it serves requests.
 
-    The backup contains every write that was acknowledged with its bucket's W before it started, and reuses the files of
-    the previous one. It is verified and synced to disk before --keep deletes older backups. An interrupted backup
-    resumes next time.
+    The backup contains every write that was acknowledged with its bucket's W before one moment, for which it delays
+    writes briefly. It reuses the files of the previous backup, and is verified and synced to disk before --keep deletes
+    older ones. An interrupted backup resumes next time.
 
     Example: zdynamo backup /backups --keep 7
     """

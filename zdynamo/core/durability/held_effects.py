@@ -23,7 +23,7 @@ from zdynamo.core.events import Effect, Reply, Send, ToRouter
 from zdynamo.protocol import client, internal, layouts, linearizable, peer
 from zdynamo.protocol.cluster import NodeId
 
-HELD_BYTES_MAX = 32 * 2**20  # Counted while the disk is behind. Further effects are dropped, as by a full queue.
+HELD_BYTES_MAX = 32 * 2**20  # Counted while fsyncs are slow or paused. Further effects are dropped, as by a full queue.
 EFFECT_BYTES = 512  # Approximate memory use of a held effect, excluding its payload.
 
 # Never add a message that implies anything about the sender's store.
@@ -104,8 +104,8 @@ class HeldEffects:
         return max(syncs.awaited, syncs.requested)  # The safe choice for a new message.
 
     def _add(self, effect: Effect, fsync: int) -> None:
-        if self._syncs.is_behind:
-            self._counters["store.messages_held"] += 1
+        if self._syncs.is_behind or self._syncs.is_paused:
+            self._counters["store.messages_held"] += self._syncs.is_behind
             if self._bytes.total() >= HELD_BYTES_MAX:
                 return
             self._bytes[fsync] += EFFECT_BYTES + len(msgpack.encode(_message_of(effect)))

@@ -10,6 +10,9 @@ writes. `held_effects.py` withholds an effect until its number has finished. An 
   than the other half, it is *overdue*, and all acknowledgements wait. A power failure thus loses at most one interval.
 
 A slow disk delays acknowledgements before it refuses writes, so that a brief stall of a shared volume causes no errors.
+
+A backup *pauses* the schedule (`core/admin/checkpoints.py`). Every write then requests an fsync, as under `always`.
+Fsyncs still run, but none counts as finished until the pause ends.
 """
 
 from collections import deque
@@ -42,10 +45,11 @@ class SyncSchedule:
         self.now_ms = 0  # The time of the current turn.
         self.due_ms = NEVER  # When the store must commit, even without a write, to start or check an fsync.
         self.started = self.finished = self.requested = self.required = 0  # The number of the latest such fsync.
-        self.last_commit = 0  # The fsync of the latest commit under the `always` durability.
+        self.last_commit = 0  # The fsync of the latest commit under the `always` durability, or during a pause.
         self.unsynced: dict[bytes, int] = {}  # The keys whose requested fsync has not finished, with its number.
         self.has_vote = False  # A register or a promise has been written since the last mark (`replica/marks.py`).
         self.is_running = False
+        self.is_paused = False
         self.is_behind = False  # At the last `update`, effects waited for a slow fsync.
         self.is_hung = False
         self.slow_ms = 0  # The duration of an fsync at the last `update` if the disk was slow, otherwise 0.
@@ -57,6 +61,7 @@ class SyncSchedule:
         self._is_dirty = False  # A commit has followed the start of the latest fsync.
         self._syncing_since_ms = NEVER  # The oldest commit that the running fsync covers, if it can become overdue.
         self._dirty_since_ms = NEVER  # Likewise for the next fsync.
+        self._resume_at_ms = NEVER  # When the current pause reaches its limit.
 
     @property
     def awaited(self) -> int:
@@ -96,6 +101,18 @@ class SyncSchedule:
         self.required = self.started + 1
         self.due_ms = self.now_ms
 
+    def pause(self, limit_ms: int) -> None:
+        """Count no fsync as finished until `resume` or the limit. Call this only while no write is staged."""
+        self.is_paused = True
+        self._resume_at_ms = self.now_ms + limit_ms
+        self.due_ms = min(self.due_ms, self._resume_at_ms)
+
+    def resume(self) -> None:
+        """End any pause, and count the fsyncs that have finished during it."""
+        self.is_paused = False
+        self.finished = self.started - 1 if self.is_running else self.started
+        self.unsynced = {key: number for key, number in self.unsynced.items() if number > self.finished}
+
     def on_written(self, durability: str) -> None:
         """Record a commit."""
         self._is_dirty = True
@@ -115,7 +132,8 @@ class SyncSchedule:
         self._dirty_since_ms = NEVER
 
     def on_finished(self, duration_us: int) -> None:
-        self.finished = self.started
+        if not self.is_paused:
+            self.finished = self.started
         self.is_running = False
         self.unsynced = {key: fsync for key, fsync in self.unsynced.items() if fsync > self.finished}
         self.started_at_ms = self._syncing_since_ms = NEVER
@@ -128,8 +146,10 @@ class SyncSchedule:
         awaited = self.awaited
         needed = max(self.requested, awaited)
         if needed > self.started and not (self._is_dirty or self.is_running):  # There is nothing to fsync.
-            self.started = self.finished = needed
-            self.unsynced.clear()
+            self.started = needed
+            if not self.is_paused:
+                self.finished = needed
+                self.unsynced.clear()
         running_ms = self.running_ms
         latest_ms = self._latest_ms(running_ms)
         typical_ms = self._typical_slow_ms() if any(self._slow_samples) else 0
@@ -142,11 +162,20 @@ class SyncSchedule:
         self.due_ms = self.now_ms + SLOW_MS - running_ms % SLOW_MS if self.is_running else self._start_at_ms()
         if self.slow_ms:
             self.due_ms = min(self.due_ms, self.now_ms + SAMPLE_AGE_MS_MAX)
+        if self.is_paused:
+            self._update_pause()
 
     def notices(self) -> tuple[str, ...]:
         if self.is_hung:
             return (f"slow disk: an fsync has been running for {self.running_ms // 1_000} s",)
         return (f"slow disk: fsync takes {self.slow_ms} ms",) if self.slow_ms else ()
+
+    def _update_pause(self) -> None:
+        if self.now_ms >= self._resume_at_ms:
+            self.resume()
+        else:
+            self.last_commit = self.requested
+            self.due_ms = min(self.due_ms, self._resume_at_ms)
 
     def _latest_ms(self, running_ms: int) -> int:
         at_ms, duration_ms = self._latest

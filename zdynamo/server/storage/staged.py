@@ -54,13 +54,13 @@ class StagingStore(ABC):
 
     def put(self, key: bytes, value: bytes, *, synced: bool = False) -> None:
         self._staged[key] = value
-        if synced or self.durability == "always":
+        if synced or self.durability == "always" or self.syncs.is_paused:
             self._synced |= synced
             self.syncs.request(key)
 
     def delete(self, key: bytes) -> None:
         self._staged[key] = None
-        if self.durability == "always":
+        if self.durability == "always" or self.syncs.is_paused:
             self.syncs.request(key)
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
