@@ -1,7 +1,7 @@
 """A small run of the benchmark of large data sets."""
 
 import pytest
-from benchmarks.volume import expiry, volume
+from benchmarks.volume import backup_delay, expiry, volume
 
 from zdynamo.cli.console import WrongUsage
 
@@ -29,3 +29,11 @@ def test_the_expiry_benchmark_sees_a_backlog_grow_before_the_first_sweep():
     assert len(result.rows) == expiry.ROWS
     assert [row.backlog for row in result.rows] == sorted(row.backlog for row in result.rows)
     assert result.holds == (result.growth <= expiry.GROWTH_MAX)
+
+
+@pytest.mark.release
+def test_the_backup_benchmark_times_each_call_in_both_versions():
+    result = backup_delay.run(backup_delay.Options(keys=10, rounds=1))
+
+    assert [row.call for row in result.rows] == ["Get", "Put", "Linearizable put"]
+    assert all(row.ours_ms[0] > 0 and row.baseline_ms[0] > 0 for row in result.rows)

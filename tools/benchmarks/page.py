@@ -17,6 +17,7 @@ from benchmarks.failures import availability, web_sessions
 from benchmarks.open_loop import service_level
 from benchmarks.redis_gateway import sentinel_clients
 from benchmarks.sections.availability import render as render_availability
+from benchmarks.sections.backup_delay import render as render_backup_delay
 from benchmarks.sections.capacity import render as render_capacity
 from benchmarks.sections.expiry import render as render_expiry
 from benchmarks.sections.memory import render as render_memory
@@ -30,7 +31,7 @@ from benchmarks.sections.volume import render as render_volume
 from benchmarks.sections.web import render as render_web
 from benchmarks.sizing import expiry, memory
 from benchmarks.survey import survey
-from benchmarks.volume import volume
+from benchmarks.volume import backup_delay, volume
 from benchmarks.web import page_cost
 from benchmarks.wide_area import sites
 from zdynamo.cli.console import WrongUsage
@@ -64,6 +65,7 @@ SIZING = {
     "memory": Section(memory, render_memory, memory.Options()),
     "expiry": Section(expiry, render_expiry, expiry.Options()),
     "sentinel-clients": Section(sentinel_clients, render_sentinel_clients, sentinel_clients.Options()),
+    "backup-delay": Section(backup_delay, render_backup_delay, backup_delay.Options()),
 }
 PARTS = {"results": RESULTS, "features": FEATURES, "sizing": SIZING}
 SECTIONS = RESULTS | FEATURES | SIZING  # In the order of the page.
