@@ -5,14 +5,15 @@ from itertools import count, permutations
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import A_FIRST, WALL_MS, LoneNode, delete, put, request_id, sent, touch, view
+from support.nodes import A_FIRST, WALL_MS, LoneNode, delete, get, put, request_id, sent, touch, view
 
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.competitors import COMPETITOR, has_competitor
 from zdynamo.core.events import Send, Tick
-from zdynamo.core.records.record import Record, Sibling, VersionVector, decode_record
+from zdynamo.core.records.record import KeptSibling, Record, Sibling, VersionVector, decode_record
 from zdynamo.protocol.client import KEEP_TTL, ConditionFailed, Done, OutcomeUnknown
 from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.levels import NEWEST, OLDEST
 from zdynamo.protocol.peer import FetchReplica, Forward, Forwarded, ReplicaStored, SiblingSummary
 
 ANN, BOB, CAT = (number << 64 for number in (1, 2, 3))  # The first request number of each client.
@@ -22,9 +23,10 @@ HOUR_MS = 3_600_000
 class Owners:
     """Three owners, whose messages wait until the test delivers them."""
 
-    def __init__(self, **settings):
+    def __init__(self, level=NEWEST, **settings):
         buckets = (Bucket("default", **settings),)
-        self.nodes = {me: LoneNode(view(me, "abc".replace(me, ""), layout=A_FIRST), buckets=buckets) for me in "abc"}
+        views = {me: replace(view(me, "abc".replace(me, ""), layout=A_FIRST), level=level) for me in "abc"}
+        self.nodes = {me: LoneNode(each, buckets=buckets) for me, each in views.items()}
         self.queues = defaultdict(list)
         self.answers = {}
         self._numbers = count(1)
@@ -237,8 +239,9 @@ def test_a_late_delete_spares_a_put_that_began_after_its_retry_succeeded():
 
 
 @pytest.mark.parametrize("copier", "ab")
-def test_an_extension_reaches_a_write_that_has_copied_the_ttl_of_an_unfinished_write(copier):
-    owners = Owners()
+@pytest.mark.parametrize("level", [OLDEST, NEWEST])
+def test_an_extension_reaches_a_write_that_has_copied_the_ttl_of_an_unfinished_write(copier, level):
+    owners = Owners(level)
     owners.call("a", put(CAT, ttl_ms=HOUR_MS))
     owners.read("a", put(ANN, ttl_ms=KEEP_TTL))
     assert owners.call("b", touch(CAT + 1, ttl_ms=2 * HOUR_MS), among="bc").changed
@@ -249,6 +252,58 @@ def test_an_extension_reaches_a_write_that_has_copied_the_ttl_of_an_unfinished_w
     owners.settle()
 
     assert [(each.value, each.expires_ms) for each in owners.values()] == [(b"copy", WALL_MS + 2 * HOUR_MS)]
+
+
+@pytest.mark.parametrize("is_put_first", [False, True])
+def test_an_extension_survives_the_failed_coordinator_of_a_write_that_keeps_the_ttl(is_put_first):
+    owners = Owners()
+    owners.call("a", put(CAT, ttl_ms=HOUR_MS))
+    owners.read("a", put(ANN, value=b"new", ttl_ms=KEEP_TTL))
+    extension = touch(BOB, ttl_ms=2 * HOUR_MS)
+    owners.read("b", extension)
+
+    owners.deliver(*(("ac", "bc") if is_put_first else ("bc", "ac")))
+
+    assert [(each.value, each.expires_ms) for each in owners.values()] == [(b"new", WALL_MS + 2 * HOUR_MS)]
+
+
+def test_a_get_applies_an_extension_to_the_write_of_a_coordinator_that_has_returned():
+    owners = Owners()
+    owners.call("a", put(CAT, ttl_ms=HOUR_MS))
+    owners.read("a", put(ANN, value=b"new", ttl_ms=KEEP_TTL))
+    owners.queues.clear()
+    assert owners.call("b", touch(BOB, ttl_ms=2 * HOUR_MS), among="bc").changed
+    owners.queues.clear()
+
+    found = owners.call("a", get(CAT + 1, r=3))
+
+    assert [(each.value, each.expires_ms) for each in found.siblings] == [(b"new", WALL_MS + 2 * HOUR_MS)]
+
+
+def test_a_conditional_extension_fails_if_a_shorter_ttl_has_overtaken_it():
+    owners = Owners()
+    owners.call("a", put(CAT, ttl_ms=HOUR_MS))
+    extension = touch(BOB, ttl_ms=2 * HOUR_MS, condition="extends")
+    owners.read("b", extension)
+    owners.call("a", put(ANN, ttl_ms=HOUR_MS // 2), among="ac")
+
+    owners.settle("bc")
+
+    assert owners.answer(extension) == Done(extension.request, b"", changed=False)
+
+
+@pytest.mark.parametrize("level", [OLDEST, NEWEST])
+def test_a_write_that_keeps_the_ttl_ignores_that_of_a_stale_replica(level):
+    owners = Owners(level)
+    owners.call("a", put(CAT, ttl_ms=2 * HOUR_MS))
+    owners.call("a", put(CAT + 1, ttl_ms=HOUR_MS), among="ab")
+    owners.queues.clear()
+
+    owners.call("a", put(ANN, ttl_ms=KEEP_TTL, w=3))
+
+    (value,) = owners.values()
+    assert value.expires_ms == WALL_MS + HOUR_MS
+    assert type(value) is (Sibling if level is OLDEST else KeptSibling)
 
 
 # One coordinator.

@@ -1,23 +1,26 @@
 """Under last-write-wins, a write replaces a version that its read has missed and a wrong clock has dated ahead."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, layout_owned_by, put, responses, touch, view
 
 from zdynamo.core.events import Send
 from zdynamo.protocol.client import KEEP_TTL, Absent
 from zdynamo.protocol.cluster import Bucket
+from zdynamo.protocol.levels import NEWEST, OLDEST
 
 HOUR_MS = 3_600_000
 OTHER_CLIENT = 1 << 64
 BUCKETS = (Bucket("lww", conflict="lww"),)
 
 
-def owners():
+def owners(level=NEWEST):
     """Return three owners, of which the last has a clock that is half an hour ahead."""
     views = [
         view(order[0], order[1:], layout=layout_owned_by(*[order] * PARTITIONS)) for order in ("abc", "bca", "cab")
     ]
-    a, b, c = (LoneNode(each, buckets=BUCKETS) for each in views)  # Each is its own first owner, and forwards nothing.
+    # Each is its own first owner, and forwards nothing.
+    a, b, c = (LoneNode(replace(each, level=level), buckets=BUCKETS) for each in views)
     c.wall_ms += HOUR_MS // 2
     c.monotonic_ms += HOUR_MS // 2  # The node would ignore a step of its wall clock alone.
     return a, b, c
@@ -58,8 +61,9 @@ def test_a_delete_returns_whether_it_has_removed_a_future_value(has_value):
     assert done.changed == has_value
 
 
-def test_a_put_that_adopts_an_extended_ttl_replaces_a_future_value():
-    a, b, c = owners()
+@pytest.mark.parametrize("level", [OLDEST, NEWEST])
+def test_a_put_that_adopts_an_extended_ttl_replaces_a_future_value(level):
+    a, b, c = owners(level)
     call(a, put(1, bucket="lww", value=b"first", ttl_ms=HOUR_MS), b)
     b.submit(touch(2, bucket="lww", ttl_ms=3 * HOUR_MS, r=1, w=1))
     exchange(c, c.submit(put(OTHER_CLIENT, bucket="lww", value=b"future", w=1)), b)

@@ -1,13 +1,18 @@
 """A lease lasts for its duration, whatever the wall clocks do, and then ends."""
 
 import pytest
-from support.owners import Owners
+from support.owners import KEY, Owners
 
-from zdynamo.protocol.client import KEEP_TTL, Mutated
+from zdynamo.core.replica import leases
+from zdynamo.core.replica.leases import ROUNDING_MS, SAVE_MS
+from zdynamo.protocol.client import KEEP_TTL, ConditionFailed, Mutated
+from zdynamo.protocol.levels import OLDEST
+from zdynamo.protocol.linearizable import LeaseReport
 
 HOUR_MS = 3_600_000
 TTL_MS = 600_000  # Longer than the minute for which nodes doubt a step.
 SKEW_MS = 500
+SHORT_MS = 4_000  # A lease that includes the skew.
 
 
 def write(owners, operation, **fields):
@@ -52,7 +57,7 @@ def test_a_renewal_counts_although_the_clocks_were_behind():
     assert_ends_after(owners, TTL_MS + SKEW_MS, "abc")
 
 
-def test_nodes_that_restart_after_a_step_count_a_lease_from_their_start():
+def test_nodes_that_restart_after_a_step_do_not_count_the_time_that_they_have_not_saved():
     owners = Owners()
     owners.advance(HOUR_MS)
     acquire(owners)
@@ -176,3 +181,112 @@ def test_a_get_reports_the_rest_of_a_lease(step_ms):
     owners.advance(1_000)
 
     assert owners.run(owners.get("a"), "abc").lease_left_ms == TTL_MS - 1_000
+
+
+def run(owners, ms, among):
+    """Let these nodes run, and deliver their reports to each other."""
+    for _ in range(ms // SAVE_MS):
+        owners.advance(SAVE_MS, among)
+        owners.flow(among, LeaseReport)
+        owners.in_flight.clear()
+
+
+def acquire_briefly(owners, among="abc", key=b"k"):
+    put = owners.put("a", b"holder", key, version=0, ttl_ms=SHORT_MS - SKEW_MS, is_lease=True)
+    assert type(owners.run(put, among)) is Mutated
+
+
+@pytest.mark.parametrize("step_ms", [0, HOUR_MS])
+def test_a_lease_ends_on_time_although_all_machines_keep_restarting(step_ms):
+    owners = Owners()
+    acquire_briefly(owners)
+    owners.step_clocks(step_ms)
+
+    for _ in range(3):
+        run(owners, SHORT_MS // 4, "abc")
+        for name in "abc":
+            owners.cut_power(name)
+
+    assert_ends_after(owners, SHORT_MS // 4, "abc")
+
+
+def test_an_owner_that_was_down_learns_from_reports_how_much_of_a_lease_has_passed():
+    owners = Owners()
+    acquire_briefly(owners)
+    run(owners, SHORT_MS // 2, "c")
+    for name in "ab":
+        owners.cut_power(name)
+
+    run(owners, SAVE_MS, "abc")
+
+    assert_ends_after(owners, SHORT_MS // 2 - SAVE_MS + ROUNDING_MS, "ab")
+
+
+def test_the_report_of_an_earlier_renewal_does_not_shorten_a_lease():
+    owners = Owners()
+    acquire_briefly(owners)
+    owners.advance(SHORT_MS // 2)
+    renewal = owners.mutate("a", "touch", ttl_ms=SHORT_MS - SKEW_MS, is_lease=True)
+    assert type(owners.run(renewal, "ab")) is Mutated
+
+    run(owners, SAVE_MS, "abc")
+
+    assert owners.run(owners.get("a"), "ab").lease_left_ms == SHORT_MS - SAVE_MS
+
+
+@pytest.mark.parametrize("acquired_among", ["abc", "ab"], ids=["restarted", "missed the lease"])
+def test_a_vote_ends_a_lease_that_its_proposer_has_not_counted(acquired_among):
+    owners = Owners()
+    acquire_briefly(owners, acquired_among)
+    run(owners, SHORT_MS, "ab")
+    owners.cut_power("c")
+
+    assert owners.read("cb") is None
+
+
+def test_a_write_that_needs_no_prepare_asks_the_voters_about_an_overdue_lease():
+    owners = Owners()
+    acquire_briefly(owners)
+    run(owners, SHORT_MS // 4, "ab")
+    owners.cut_power("c")
+    assert type(owners.run(owners.put("c", b"early", version=0), "cb")) is ConditionFailed
+
+    owners.advance(SHORT_MS - SHORT_MS // 4)
+
+    assert type(owners.run(owners.put("c", b"next", version=0), "cb")) is Mutated
+
+
+def test_reports_cover_more_leases_than_a_page_in_turn(monkeypatch):
+    monkeypatch.setattr("zdynamo.core.linearizable.lease_reports.PAGE_LEASES_MAX", 2)
+    owners = Owners()
+    for key in (b"1", b"2", b"3"):
+        acquire_briefly(owners, key=key)
+
+    for _ in range(2):
+        owners.advance(SAVE_MS, "a")
+
+    pages = [[key[-1:] for key, _ in report.bounds] for *_, report in owners.take("ab", LeaseReport)]
+    assert pages == [[b"1", b"2"], [b"3", b"1"]]
+
+
+def test_no_report_is_sent_at_level_6():
+    owners = Owners()
+    owners.adopt("abc", level=OLDEST)
+    acquire_briefly(owners)
+
+    owners.advance(SAVE_MS, "abc")
+
+    assert owners.take("abc", LeaseReport) == []
+
+
+def test_a_released_lease_leaves_no_entry_and_no_periodic_work():
+    owners = Owners()
+    acquire_briefly(owners)
+
+    change(owners, "delete")
+    run(owners, SHORT_MS, "abc")
+
+    saved = owners.stores["b"].get(leases.TIME_KEY)
+    run(owners, 2 * SAVE_MS, "abc")
+    assert owners.stores["b"].get(leases.TIME_KEY) == saved
+    assert [store.get(leases.KEY + KEY) for store in owners.stores.values()] == [None] * 3

@@ -36,7 +36,7 @@ class ReplicaWithTrees:
         self.replica = Replica(
             self.store, dots=Dots(self.store, 1), clock=clock, buckets=Buckets((), limits), limits=limits,
             recovery_cause=RecoveryCause.NONE,
-            handoff_timer=timers.add(), reaping_timer=timers.add(),
+            handoff_timer=timers.add(), reaping_timer=timers.add(), lease_timer=timers.add(),
         )  # fmt: skip
         self.placement = placement_owning(owned)
         self.replica.adopt(self.placement)

@@ -7,6 +7,9 @@
 
 Only step 1 needs a client. A request starts a drop only under the layout that it names, so a delayed attempt cannot
 drop a later bucket of the same name.
+
+Likewise, a write names the newest layout of its client, and is refused unless that layout follows the drop. Every
+member has had the last layout that lists the drop. It need not store that number: no attempt outlasts a connection.
 """
 
 from collections.abc import Iterator

@@ -15,6 +15,7 @@ from zdynamo.protocol.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, split_storag
 
 UNCONFIGURED_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
+DROP_SLOTS = 1_024  # Names that share a slot only cause each other's outdated clients one more attempt.
 
 
 # A `[buckets.NAME]` section. If its bucket must start empty, it is a `ClusterBucket` in state `creating`.
@@ -35,6 +36,8 @@ class Buckets:
         self._unconfigured: dict[str, int] = {}  # Time of the last put to each unconfigured bucket, oldest first.
         self._followed: tuple[ClusterBucket, ...] = ()
         self.dropping: frozenset[str] = frozenset()  # The buckets that are being dropped.
+        self.last_drops: dict[int, int] = {}  # By slot, the last layout that has listed the drop of such a bucket.
+        self._layout = 0
         self._open_registers: frozenset[bytes] = frozenset()  # The linearizable buckets that serve requests.
         self._apply(())
 
@@ -44,6 +47,8 @@ class Buckets:
             self._apply(layout.buckets)
         self._followed = layout.buckets
         self.dropping = frozenset(drop.name for drop in layout.drops)
+        self.last_drops |= dict.fromkeys(map(_drop_slot, self.dropping), layout.number)
+        self._layout = layout.number
         self._open_registers = self.register_buckets - {name.encode() for name in (*self.awaited, *self.dropping)}
 
     def _apply(self, entries: tuple[ClusterBucket, ...]) -> None:
@@ -83,6 +88,10 @@ class Buckets:
         """Return the reason why a bucket refuses all requests for now, or an empty string."""
         state = "dropped" if name in self.dropping else "created" if name in self.awaited else ""
         return state and f"bucket {name!r} is being {state}: retry, or see zdynamo status"
+
+    def may_be_dropped_since(self, name: str, layout: int) -> bool:
+        """Return True if the drop of a bucket may have ended after the layout with this number. 0 is no layout."""
+        return 0 < layout <= self.last_drops.get(_drop_slot(name), 0) < self._layout
 
     def declared_by(self, name: str) -> str:
         """Return the setting of this node's configuration that defines a bucket, or an empty string."""
@@ -181,6 +190,10 @@ def table_digest(sections: Iterable[Section]) -> int:
         for each in entries
     ]
     return xxhash.xxh3_64_intdigest(msgpack.encode(table))
+
+
+def _drop_slot(name: str) -> int:
+    return xxhash.xxh32_intdigest(name.encode()) % DROP_SLOTS
 
 
 def _as_entry(section: Section) -> ClusterBucket:

@@ -26,6 +26,8 @@ def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> 
     name, request = message.bucket, message.request
     if (buckets.awaited or buckets.dropping) and (reason := buckets.unavailable(name)):
         return Refused(request, reason, retry=True)
+    if buckets.last_drops and not isinstance(message, Get) and buckets.may_be_dropped_since(name, message.known_layout):
+        return Refused(request, f"bucket {name!r} may have been dropped since the request was sent: retry", retry=True)
     if type(message) not in ACCEPTED[kind] or (type(message) is Modify and message.kind != kind):
         return _kind_refusal(message, kind, buckets)
     if kind in DATA_TYPES and isinstance(message, Delete | Touch) and message.context:

@@ -40,7 +40,7 @@ ACKNOWLEDGEMENTS = frozenset((peer.ReplicaStored, peer.ReplicasAgreed, client.Do
 # These may reveal any key, but acknowledge no ordinary write.
 REPORTS = frozenset((
     *get_args(client.ClientAnswer | layouts.LayoutMessage | internal.MembershipMessage),
-    peer.ReplicaListed, peer.Inspected, linearizable.NotVoting,
+    peer.ReplicaListed, peer.Inspected, linearizable.NotVoting, linearizable.LeaseReport,
 )) - ACKNOWLEDGEMENTS  # fmt: skip
 
 

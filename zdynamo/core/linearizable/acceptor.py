@@ -10,7 +10,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Send
 from zdynamo.core.peers.fencing import outdated
 from zdynamo.core.records.record import decode_stored
-from zdynamo.core.records.register import stamp_of
+from zdynamo.core.records.register import decode_register, header_in
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.keyspace import looks_like_storage_key
@@ -20,6 +20,7 @@ from zdynamo.protocol.linearizable import (
     Ballot,
     Ballots,
     BallotVotes,
+    LeaseBound,
     Prepare,
     RegisterVote,
     VoteResult,
@@ -103,14 +104,28 @@ class Acceptor(Service):
         return "unavailable" if message.term > promised and self._store.disk_space == "none" else "granted"
 
     def _report(self, message: Prepare, number: int) -> RegisterVote | None:
-        """Report a matching digest or a differing register. The horizon matters only for keys without a register."""
+        """Report a matching digest, a differing register or an overdue lease.
+
+        The horizon matters only for keys without a register.
+        """
         is_same = message.digest is not None and message.digest == self._partitions[number].register_digest
         encoded = self._replica.fetch(message.key)
-        stamp = stamp_of(decode_stored(encoded)) if encoded else 0
-        if stamp == message.known_stamp and (stamp or not self._votes.horizon_ms(number)) and not is_same:
+        stamp, lease = 0, None
+        if encoded:
+            header = header_in(decode_stored(encoded))
+            stamp = header.stamp
+            if 0 < header.expires_ms <= self._clock.latest_wall_ms + self._clock.skew_ms:
+                lease = self._bound_on_lease(message.key, encoded)
+        if stamp == message.known_stamp and (stamp or not self._votes.horizon_ms(number)) and not (is_same or lease):
             return None
         record = encoded if stamp > message.known_stamp else b""
         horizon_ms = self._votes.horizon_ms(number)
         return RegisterVote(
-            message.request, "granted", message.term, stamp, horizon_ms, record, has_same_registers=is_same
+            message.request, "granted", message.term, stamp, horizon_ms, record, has_same_registers=is_same, lease=lease
         )
+
+    def _bound_on_lease(self, key: bytes, encoded: bytes) -> LeaseBound | None:
+        register = decode_register(encoded)
+        if not register.lease_ms or register.is_lock:
+            return None
+        return LeaseBound(register.revision, self._replica.leases.left_ms(key, register))

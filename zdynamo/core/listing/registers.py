@@ -52,7 +52,7 @@ class RegisterListings(Listings):
 
     def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
         register = decode_register(encoded)
-        return commands.read(register, key, request, self._replica.lease_left_ms(key, register))
+        return commands.read(register, key, request, self._replica.leases.left_ms(key, register))
 
     def _query(self, listing: Listing) -> list[Effect]:
         request = listing.request

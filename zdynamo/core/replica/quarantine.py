@@ -12,7 +12,8 @@ from collections.abc import Iterator
 
 from zdynamo.core.background.slices import Slice
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
-from zdynamo.core.records.record import EMPTY, Record, VersionVector, decode_record, encode_record, merge
+from zdynamo.core.records.kept_ttls import reconcile
+from zdynamo.core.records.record import EMPTY, Record, VersionVector, decode_record, encode_record
 from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.tombstones import Tombstones
 from zdynamo.core.store import OWN_KEYS, Store
@@ -121,5 +122,5 @@ def _written_by(actor: int, record: Record) -> Record:
 
 def _merged(before: bytes, stored: bytes) -> bytes:
     """Merge two quarantined copies of one key. The node-local header is ignored when the result is restored."""
-    both = merge(decode_record(before[BIRTH_BYTES:]), decode_record(stored[BIRTH_BYTES:]))
+    both = reconcile(decode_record(before[BIRTH_BYTES:]), decode_record(stored[BIRTH_BYTES:]))
     return stored[:BIRTH_BYTES] + encode_record(both)

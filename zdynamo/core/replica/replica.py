@@ -14,6 +14,8 @@ from msgspec.structs import replace
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
 from zdynamo.core.records.hybrid_clock import TIME_MAX, HybridClock
+from zdynamo.core.records.kept_ttls import reconcile
+from zdynamo.core.records.level6 import lost_ttls
 from zdynamo.core.records.record import (
     EMPTY,
     Record,
@@ -24,8 +26,6 @@ from zdynamo.core.records.record import (
     digest_of,
     encode_record,
     last_written,
-    lost_ttls,
-    merge,
     uncovered,
 )
 from zdynamo.core.records.register import (
@@ -41,6 +41,7 @@ from zdynamo.core.records.register import (
 from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.decoded import DecodedRecords
 from zdynamo.core.replica.hints import Hints
+from zdynamo.core.replica.leases import Leases
 from zdynamo.core.replica.merkle import MerkleTree, TreeBuilder, is_succession, succession_of
 from zdynamo.core.replica.partitions import Partition, Partitions
 from zdynamo.core.replica.quarantine import Quarantine
@@ -104,10 +105,11 @@ class Replica:
         recovery_cause: RecoveryCause,
         handoff_timer: Timer,
         reaping_timer: Timer,
+        lease_timer: Timer,
     ) -> None:
         """Load the replica. `recovery_cause` states why writes may be missing (see `StartupCheck`).
 
-        The timers wake hinted handoff and the reaper when they have work.
+        The timers wake hinted handoff, the reaper and the reports of leases when they have work.
         """
         self.store = store
         self.partitions = Partitions(store, recovery_cause=recovery_cause)
@@ -116,8 +118,7 @@ class Replica:
         self.quarantine = Quarantine(store, dots, self.tombstones)
         self.trees = TreeBuilder(store, self.tombstones.on_scanned, has_lost_writes=bool(recovery_cause))
         self.hints = Hints(store, count_max=limits.hint_count_max, bytes_max=limits.hint_bytes_max, timer=handoff_timer)
-        self._started_at_ms = clock.monotonic_ms
-        self._renewed_at_ms: dict[bytes, int] = {}  # When each stored lease arrived, if this process received it.
+        self.leases = Leases(store, clock, lease_timer)
         self._decoded = DecodedRecords()
         self.is_cleanup_paused = False  # Set by `Checkpoints` to keep handed-off records and postpone reaping rounds.
         self.is_relocating = False  # Set by `Relocation` to postpone reaping rounds while records may be misplaced.
@@ -211,26 +212,10 @@ class Replica:
     def has_expired(self, key: bytes, register: Register) -> bool:
         """Return True if a proposer may delete a register's value. A step forward of the clocks counts a minute late.
 
-        A lease must also have been stored here for its whole duration, by the monotonic clock. Its holder began to
-        count before any node stored it, so no wall clock can end it early.
+        A lease must also have lasted for its whole duration, which no wall clock measures.
         """
         is_due = register.has_expired(self.clock.safe_wall_ms + self.clock.skew_ms)
-        return is_due and not self.lease_left_ms(key, register)
-
-    def lease_left_ms(self, key: bytes, register: Register) -> int:
-        """Return the rest of a register's lease, or 0 if it has none. A revision counts from when it is stored here.
-
-        A restart or a late copy therefore prolongs a lease. A Redis lock may be a one-time code or a rate limit, so it
-        outlasts its expiry time only by the steps that this process has seen.
-        """
-        left_ms = register.lease_ms
-        if not left_ms:
-            return 0
-        if decode_register(self.fetch(key)).revision == register.revision:
-            left_ms -= self.clock.monotonic_ms - self._renewed_at_ms.get(key, self._started_at_ms)
-        if register.is_lock:
-            left_ms = min(left_ms, register.expires_ms - self.clock.unstepped_wall_ms)
-        return max(0, left_ms)
+        return is_due and not self.leases.left_ms(key, register)
 
     def vouches_for(self, register: Header, first_term: int) -> bool:
         """Return True if a register needs no proposal to be read, provided that a majority has it on disk and agrees.
@@ -315,7 +300,8 @@ class Replica:
             tree.replace(key, local.record, local.encoded, EMPTY, b"")
         self.store.garbage[key[:2]] += len(local.encoded)
         self.store.delete(key)
-        self._renewed_at_ms.pop(key, None)
+        if stamp_of(local.record):
+            self.leases.forget(key)
         self.tombstones.replace(key, local.record, EMPTY)
         if self.observer:
             self.observer.on_changed(key, local.record, EMPTY)
@@ -363,7 +349,7 @@ class Replica:
         local = EMPTY if stored is None else decode_stored(local_encoded)
         if self.buckets.register_buckets and self.buckets.is_linearizable_key(key):
             return ReplicaRefused(request, "malformed")
-        merged = merge(local, record)
+        merged = reconcile(local, record)
         if merged is not local:
             disk_space = self.store.disk_space
             if disk_space == "none" or self.store.is_saturated:
@@ -383,7 +369,7 @@ class Replica:
         if self.succeed(ballot):
             self.store.syncs.request_for_vote(key)
             if ballot.has_lease:
-                self._renewed_at_ms[key] = self.clock.monotonic_ms
+                self.leases.start(key, decode_register(ballot.record))
             return ""
         if self.partitions.of(key).is_stale_round(ballot.round):
             return "stale round"
@@ -413,10 +399,10 @@ class Replica:
                 return "disk"
         self.votes.on_stored(key[0] << 8 | key[1], new.stamp >> SEQUENCE_BITS)
         self._write(key, NO_BIRTH, local, local_encoded, record, encoded)
-        if not new.lease_ms:
-            self._renewed_at_ms.pop(key, None)
-        elif new.revision != register_in(local).revision:
-            self._renewed_at_ms[key] = self.clock.monotonic_ms
+        if new.lease_ms:
+            self.leases.start(key, new)
+        elif old.expires_ms:
+            self.leases.forget(key)
         if not old.stamp and local_encoded:  # An ordinary record that predates the bucket.
             self.tombstones.replace(key, local, record)
         elif new.expires_ms or old.expires_ms or not new.version or not old.version:
@@ -440,7 +426,7 @@ class Replica:
         if stamp_of(record) or self.buckets.is_linearizable_key(key, active=True) or self.buckets.is_dropping_key(key):
             return
         local = self.load(key)
-        self.stage(key, local.birth, merge(local.record, record), local)
+        self.stage(key, local.birth, reconcile(local.record, record), local)
 
     def _stored(self, key: bytes) -> bytes | None:
         partition = self.partitions[key[0] << 8 | key[1]]
