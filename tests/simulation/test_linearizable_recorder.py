@@ -105,7 +105,32 @@ def test_a_restart_extends_a_lease_only_if_a_later_call_has_found_it(outcome, co
     release = make_delete("k", "b", context=NEW)
     recorder.calls.append(RecordedCall("c", release, called=950, returned=960, outcome=outcome))
 
-    acquisition, _ = recorder.history(lease_starts=[900, 2_000])
+    acquisition, _ = recorder.history(lease_starts=[900, 2_000], lease_limit=lambda *_: 5_000)
+
+    assert acquisition.expires_by == counted_from_ms + 70 + SKEW_MS
+
+
+def test_no_restart_extends_a_lease_beyond_twice_its_duration():
+    recorder = Recorder(Simulation(1))
+    acquire = replace(compare_and_set(ttl_ms=70), is_lease=True)
+    recorder.calls.append(RecordedCall("c", acquire, called=10, returned=20, outcome=Mutated(ID, 6, 1)))
+    recorder.calls.append(RecordedCall("d", acquire, called=950, returned=960, outcome=ConditionFailed(ID, NEW)))
+
+    acquisition, _ = recorder.history(lease_starts=[900])
+
+    assert acquisition.expires_by == 20 + 2 * (70 + SKEW_MS)
+
+
+@pytest.mark.parametrize(
+    ("outcome", "counted_from_ms"), [(DeadlinePassed(10, 1, ""), 20), (ConditionFailed(ID, NEW), 300)]
+)
+def test_only_a_reported_version_is_evidence_of_a_lease_with_an_unknown_outcome(outcome, counted_from_ms):
+    recorder = Recorder(Simulation(1))
+    acquire = replace(compare_and_set(ttl_ms=70), is_lease=True, version=0)
+    recorder.calls.append(RecordedCall("c", acquire, called=10, returned=20, outcome=DeadlinePassed(10, 1, "")))
+    recorder.calls.append(RecordedCall("d", acquire, called=950, returned=960, outcome=outcome))
+
+    acquisition, _ = recorder.history(lease_starts=[300])
 
     assert acquisition.expires_by == counted_from_ms + 70 + SKEW_MS
 

@@ -11,14 +11,16 @@ from random import Random
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome, raw_outcome
 from zdynamo.client.engine.routing import FirstNode, Link, Routes
-from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found, OutcomeUnknown
+from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found, OutcomeUnknown, WriteRequest
 from zdynamo.simulation.checks.history import Operation, OperationOutcome
+from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver, name_of
 
 ANY_NODE_RATIO = 0.25  # The share of requests sent to any node.
 PRODUCTION_RATIO = 0.1  # The share of requests routed as in production.
 RESET_RATIO = 0.01  # The share of requests whose connection breaks while they are in flight.
+LATE_MS_MAX = 3_000  # The longest delay of a late attempt.
 CLOCK_OFFSETS_MS = (0, 0, 0, 0, -200, 200, -100_000, 100_000)  # of clients
 RANDOM_ROUTES_RATIO = 0.7  # The share of faulty clients that route at random.
 
@@ -53,11 +55,22 @@ class RandomRoutes(Routes):
 class UnreliableDriver(VirtualDriver):
     """A driver whose connections occasionally break while a request is in flight."""
 
+    late_ratio = 0.0  # The share of writes that the network delays.
+
     def send(self, address: str, messages: list[ClientRequest]) -> None:
+        simulation, name = self.simulation, name_of(address)
         for _ in messages:
             if self._random.random() < RESET_RATIO:
-                self.simulation.at(self.simulation.network.delayed_ms(), self._break, name_of(address))
-        super().send(address, messages)
+                simulation.at(simulation.network.delayed_ms(), self._break, name)
+        if self.late_ratio and isinstance(messages[0], WriteRequest) and self._random.random() < self.late_ratio:
+            at_ms = simulation.time_ms + self._random.randint(1, LATE_MS_MAX)
+            simulation.at(at_ms, self._send_late, simulation.nodes.get(name), address, messages)
+        else:
+            super().send(address, messages)
+
+    def _send_late(self, process: SimulatedNode | None, address: str, messages: list[ClientRequest]) -> None:
+        if self.simulation.nodes.get(name_of(address)) is process:  # Otherwise their connection has ended.
+            super().send(address, messages)
 
 
 def connect(simulation: Simulation, random: Random, cluster: str, *, is_faulty: bool = False) -> UnreliableDriver:

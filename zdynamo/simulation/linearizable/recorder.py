@@ -20,6 +20,8 @@ from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 TICK_MS = 1e-6  # Orders the events of one millisecond, which the checker would otherwise treat as concurrent.
 
 ClockTolerance = Callable[[float], int]  # Returns how far clock faults until a given time may shift an expiry.
+# Given the start and the duration of a lease, returns the time by which it must have ended.
+LeaseLimit = Callable[[int, int], float]
 
 
 class RecordedCall(Struct):
@@ -45,11 +47,18 @@ class Recorder:
         """Return the virtual time, which is later than in any previous call."""
         return round(self._simulation.time_ms + next(self._ticks) * TICK_MS, 6)
 
-    def history(self, tolerance: ClockTolerance = lambda _: 0, lease_starts: Sequence[int] = ()) -> list[Operation]:
-        """Return one operation for each call. A node may count a lease from any of the times in `lease_starts`."""
-        return [self._operation(call, tolerance, lease_starts) for call in self.calls]
+    def history(
+        self,
+        tolerance: ClockTolerance = lambda _: 0,
+        lease_starts: Sequence[int] = (),
+        lease_limit: LeaseLimit = lambda start_ms, lease_ms: start_ms + 2 * lease_ms,
+    ) -> list[Operation]:
+        """Return one operation for each call. Within its limit, a lease may count from any of the `lease_starts`."""
+        return [self._operation(call, tolerance, lease_starts, lease_limit) for call in self.calls]
 
-    def _operation(self, call: RecordedCall, tolerance: ClockTolerance, lease_starts: Sequence[int]) -> Operation:
+    def _operation(
+        self, call: RecordedCall, tolerance: ClockTolerance, lease_starts: Sequence[int], lease_limit: LeaseLimit
+    ) -> Operation:
         request = call.request
         fields = _arguments(request) | _answer(call.outcome)
         if isinstance(request, Touch) and fields.get("result") == 0 and request.context:
@@ -74,15 +83,22 @@ class Recorder:
             ttl_ms = request.ttl_ms + is_lease * self._simulation.limits.clock_skew_ms
             after, by = int(call.called) + ttl_ms, int(call.returned) + ttl_ms
             if is_lease:  # [exemption: late-lease]
-                seen_ms = self._last_seen_ms(request.key, operation.version)
+                seen_ms = self._last_seen_ms(request.key, operation.version or operation.if_version)
                 by = max([by, *(at_ms + ttl_ms for at_ms in lease_starts if at_ms <= seen_ms)])
+                by = min(by, lease_limit(int(call.returned), ttl_ms))
         else:
             return operation
         return replace(operation, expires_after=after - tolerance(after), expires_by=by + tolerance(inf))
 
     def _last_seen_ms(self, key: bytes, version: int | None) -> float:
-        """Return when the last call that found this version of a key returned."""
-        return max(call.returned for call in self.calls if call.request.key == key and _has_found(call, version))
+        """Return when the last call that found this version of a key returned, or 0 if none did.
+
+        An acquisition with an unknown outcome has no version, and may have stored any that no successful write has.
+        """
+        calls = [(call, _answer(call.outcome)) for call in self.calls if call.request.key == key]
+        written = {answer["version"] for call, answer in calls if _is_successful_put(call, answer)}
+        versions = {version} if version else {answer.get("version") or 0 for _, answer in calls} - written - {0}
+        return max((call.returned for call, _ in calls for each in versions if _has_found(call, each)), default=0)
 
     def _watched_put(self, put: Operation, watched_at: float, tolerance: ClockTolerance) -> Operation:
         """Describe a put that copies the expiry of a read, and fails after any change to the key."""
@@ -106,10 +122,14 @@ class Recorder:
         )
 
 
-def _has_found(call: RecordedCall, version: int | None) -> bool:
+def _is_successful_put(call: RecordedCall, answer: dict[str, Any]) -> bool:
+    return "outcome" not in answer and _arguments(call.request)["action"] == "put"
+
+
+def _has_found(call: RecordedCall, version: int) -> bool:
     """Return True if a call has reported this version, or has succeeded on the condition that the key has it."""
     answer = _answer(call.outcome)
-    is_met = version is not None and "outcome" not in answer and _arguments(call.request).get("if_version") == version
+    is_met = "outcome" not in answer and _arguments(call.request).get("if_version") == version
     return is_met or answer.get("version") == version
 
 
