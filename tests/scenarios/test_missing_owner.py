@@ -4,7 +4,7 @@ import re
 from contextlib import closing
 
 import pytest
-from support.scenarios import request_id, send_request
+from support.scenarios import accept_loss, request_id, send_request
 
 from zdynamo.admin.safety import find_violations
 from zdynamo.admin.snapshot import ClusterSnapshot
@@ -277,6 +277,7 @@ def test_survivors_that_are_still_sharing_after_a_loss_stop_waiting_too(short_wa
     cluster.run(3_000)
     states = [cluster.simulation.nodes[name].node.replica.partitions[0] for name in "bc"]
     assert all(each.is_settled for each in states) and any(each.is_unshared for each in states)
+    accept_loss(cluster.simulation)
 
     for name in "abc":
         cluster.cut_power(name)

@@ -18,6 +18,7 @@ from zdynamo.protocol.client import (
     Found,
     Get,
     Put,
+    RecoverPartitions,
 )
 from zdynamo.protocol.keyspace import partition_of, storage_key
 from zdynamo.simulation.checks import cluster_invariants
@@ -108,6 +109,14 @@ def delete(simulation: Simulation, node: str, key: bytes, **fields: object) -> D
 
 def get(simulation: Simulation, node: str, key: bytes, **fields: object) -> ClientAnswer:
     return send_request(simulation, node, Get(request_id(), "", DEADLINE_MS, BUCKET, key, **fields))  # type: ignore[arg-type]
+
+
+def accept_loss(simulation: Simulation) -> None:
+    """Act like `zdynamo bucket recover --accept-data-loss` for the ordinary buckets."""
+    for name, process in simulation.nodes.items():
+        assert process.view is not None
+        partitions = send_request(simulation, name, DescribeNode(request_id(), "")).lacking_writes
+        send_request(simulation, name, RecoverPartitions(request_id(), "", process.view.layout.number, partitions))
 
 
 def values(answer: ClientAnswer) -> set[bytes]:

@@ -20,6 +20,7 @@ from zdynamo.core.membership.restored import (
     missing_members,
     with_checkpoints,
 )
+from zdynamo.core.recovery_causes import LOSS_REMEDIES
 from zdynamo.errors import BackupError, Refused, RequestError
 from zdynamo.protocol.admin import CheckpointStep
 from zdynamo.protocol.client import (
@@ -50,11 +51,7 @@ TOO_SLOW = (
 )
 REPEAT = "repeat the backup, which reuses the copied files"
 WAIT = "wait until those nodes are up and have recovered, remove any that are lost, or pass --partial"
-REATTACH = (
-    "reattach the disks of the nodes that started empty, or restore them from an earlier backup; meanwhile, --partial "
-    "saves the remaining data; if you accept the loss, move the earlier backups to another directory, and use "
-    "--partial until 24 hours after the empty start"
-)
+REATTACH = f"{LOSS_REMEDIES}; meanwhile, --partial saves the remaining data"
 
 
 class Transport(Protocol):

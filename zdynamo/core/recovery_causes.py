@@ -6,6 +6,8 @@ stored no later than its effects, so a crash only repeats the work.
 
 from enum import Flag, StrEnum, auto
 
+LOSS_REMEDIES = "reattach the missing disks, or accept the loss with zdynamo bucket recover --accept-data-loss"
+
 
 class RecoveryCause(StrEnum):
     """The values are a stored format, so they never change. Show `description` to operators instead."""
@@ -13,6 +15,7 @@ class RecoveryCause(StrEnum):
     NONE = ""
     LOST_DISK = "its disk was lost"
     OLD_STORE = "its store is an old copy"
+    RESTORED = "it was restored from a backup"
     OLD_DIRECTORY = "its data folder is an old copy"
     MISSED_JOIN = "it ran alone after other members had joined"
     COPIED = "its store was copied or moved: it may be an old copy"
@@ -37,6 +40,11 @@ class RecoveryCause(StrEnum):
     def is_empty_start(self) -> bool:
         """True if a member has started without its data."""
         return self in (RecoveryCause.LOST_DISK, RecoveryCause.REPLACED_MEMBER)
+
+    @property
+    def has_lost_store(self) -> bool:
+        """True if the store cannot be the one on which the member acknowledged its latest writes."""
+        return self.is_empty_start or self is RecoveryCause.RESTORED
 
     @property
     def may_lack_fsynced_data(self) -> bool:
@@ -65,6 +73,7 @@ FORFEITS = {
     # Layout votes are saved outside the store.
     RecoveryCause.LOST_DISK: Forfeit.STORE,
     RecoveryCause.OLD_STORE: Forfeit.STORE,
+    RecoveryCause.RESTORED: Forfeit.STORE,
     RecoveryCause.LOST_WRITES: Forfeit.STORE,
     RecoveryCause.UNKNOWN: Forfeit.STORE,
     RecoveryCause.POWER_CUT: Forfeit.SETTLED_PARTITIONS,  # Votes and rounds are fsynced under every setting.
@@ -75,6 +84,7 @@ DESCRIPTIONS = {  # For notices and logs. No program depends on their wording.
     RecoveryCause.NONE: "",
     RecoveryCause.LOST_DISK: "its disk was lost",
     RecoveryCause.OLD_STORE: "its store is an old copy",
+    RecoveryCause.RESTORED: "it was restored from a backup",
     RecoveryCause.OLD_DIRECTORY: "its data directory is an old copy",
     RecoveryCause.MISSED_JOIN: "its data directory predates the other members",
     RecoveryCause.COPIED: "its store was copied or moved: it may be an old copy",

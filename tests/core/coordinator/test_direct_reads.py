@@ -8,6 +8,7 @@ from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
 from zdynamo.core.coordinator.direct_reads import BUSY_MS, TURN_FRAMES_MAX
 from zdynamo.core.events import FromClients, Send, ViewChanged
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.protocol.client import Absent, GetDigest, Overloaded, QuorumNotMet, Refused, Vote
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.protocol.keyspace import partition_of
@@ -85,7 +86,7 @@ def test_a_node_abstains_only_for_the_partitions_that_move():
 
 def test_a_recovering_owner_abstains():
     node = new_node()
-    node.node.replica.partitions[PARTITION].state = "recovering"
+    node.node.replica.partitions[PARTITION].start_recovery(RecoveryCause.LOST_DISK)
 
     assert abstains(node)
 

@@ -41,7 +41,7 @@ def succeed(command, node):
 
 
 def force_recovery(node):
-    (listing, listed), (recovery, recovered) = commands("Force the recovery of linearizable buckets")
+    (listing, listed), (recovery, recovered) = commands("Accept a loss")
 
     dry_run = run(listing, node)
     assert (dry_run.stdout + dry_run.stderr).splitlines() == listed
@@ -86,6 +86,7 @@ def test_two_lost_nodes_are_restored_into_the_running_cluster(cluster, nodes):
     restored = [nodes.restart(node) for node in lost]
     wait_until(lambda: all_own([survivor, *restored]) and all(map(has_recovered, restored)), SETUP_MS / 1000)
     wait_for_transfers(survivor)
+    assert "--accept-data-loss" in run("get customer/1", survivor).stderr
     force_recovery(survivor)
 
     assert [read(survivor, bucket) for bucket in BUCKETS] == [VALUES, VALUES]

@@ -171,8 +171,8 @@ class _BackupWriter:
                 each.cancel()
         await self._checkpointer.release()
         files = dict(zip((node.id for node in nodes), copied, strict=True))
-        emptied_at_ms = await self._verify(draft, nodes, files)
-        regression = await asyncio.to_thread(find_regression, self._folder, cluster, emptied_at_ms)
+        await self._verify(draft, nodes, files)
+        regression = await asyncio.to_thread(find_regression, self._folder, cluster)
         if regression and not allow_partial:
             shutil.rmtree(draft)  # Otherwise each scheduled backup would leave one until an operator acts.
             raise BackupError(regression)
@@ -193,18 +193,12 @@ class _BackupWriter:
         rename_durably(draft, path)
         return BackupResult(path, manifest, self._copied)
 
-    async def _verify(
-        self, draft: Path, nodes: list[MemberRecord], files: Mapping[NodeId, Copied]
-    ) -> dict[NodeId, int]:
-        """Read every copied store. File digests cannot reveal damage that was already on the node's disk.
-
-        Return for each node the time at which it failed to recover all writes after an empty start, or 0.
-        """
-        emptied_at_ms = {}
+    async def _verify(self, draft: Path, nodes: list[MemberRecord], files: Mapping[NodeId, Copied]) -> None:
+        """Read every copied store. File digests cannot reveal damage that was already on the node's disk."""
         self._progress(description="verifying", completed=0)
         for node in sorted(nodes, key=lambda each: (each.name, each.id)):
             try:
-                states = await asyncio.to_thread(verify_checkpoint, draft / node.id, files[node.id], draft)
+                await asyncio.to_thread(verify_checkpoint, draft / node.id, files[node.id], draft)
             except StoreDamaged as error:
                 for copy in self._folder.glob(f"*{UNFINISHED}/{node.id}"):  # The next backup must not reuse these.
                     shutil.rmtree(copy)
@@ -215,8 +209,6 @@ class _BackupWriter:
                     "its store; earlier backups are unchanged"
                 ) from None
             self._progress(advance=sum(file.size for file in files[node.id].values()))
-            emptied_at_ms[node.id] = max((each.emptied_at_ms for each in states), default=0)
-        return emptied_at_ms
 
     async def _copy_all(self, node: MemberRecord, files: Files, draft: Path) -> Copied:
         create_directory(draft / node.id)

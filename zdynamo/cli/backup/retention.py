@@ -6,12 +6,10 @@ from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 
-from zdynamo.admin.checkpointing import REATTACH
 from zdynamo.cli.backup.manifest import UNFINISHED, Manifest, backups_in
 from zdynamo.common.system.durable import rename_durably
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.errors import StoreDamaged
-from zdynamo.protocol.cluster import NodeId
 from zdynamo.server.storage.verify import read_partition_states
 
 
@@ -47,15 +45,9 @@ def _complete_backups(folder: Path, cluster: str) -> list[tuple[Path, Manifest]]
     return [(path, each) for path, each in backups_in(folder) if each.cluster.id == cluster and not each.partial]
 
 
-def find_regression(folder: Path, cluster: BackedUpCluster, emptied_at_ms: Mapping[NodeId, int]) -> str:
-    """Return the cause and remedy if a new backup may lack writes of the last complete one, or an empty string.
-
-    A node reports an empty start for only a day, but its store records `emptied_at_ms` until its disk returns.
-    """
+def find_regression(folder: Path, cluster: BackedUpCluster) -> str:
+    """Return the cause and remedy if a new backup may lack writes of the last complete one, or an empty string."""
     for path, previous in _complete_backups(folder, cluster.id)[:1]:
-        accepted_ms = (_latest_loss_ms(path, previous) or 0) if any(emptied_at_ms.values()) else 0
-        if emptied := sorted(node.name for node in cluster.members if emptied_at_ms.get(node.id, 0) > accepted_ms):
-            return f"the backup could miss keys that {', '.join(emptied)} lost after {path}: {REATTACH}"
         if cluster.layout.number < previous.cluster.layout.number:
             return (
                 f"the nodes have an older layout than {path}, so they may be cut off: use another --node, or pass "
@@ -70,6 +62,5 @@ def _latest_loss_ms(backup: Path, manifest: Manifest) -> int | None:
     for node, files in manifest.files.items():
         with suppress(StoreDamaged, OSError):
             states = read_partition_states(backup / node, files, backup.parent)
-            # An empty owner that learns of the loss from a peer records its empty start later than the loss.
-            times_ms.append(max((max(each.loss_at_ms, each.emptied_at_ms) for each in states), default=0))
+            times_ms.append(max((each.loss_at_ms for each in states), default=0))
     return max(times_ms, default=None)

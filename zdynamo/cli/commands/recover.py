@@ -1,4 +1,4 @@
-"""The command `bucket recover`, which restores the voting majority of partitions after data loss."""
+"""The command `bucket recover`, which makes partitions available again after data loss."""
 
 import time
 from typing import TYPE_CHECKING, Annotated
@@ -33,10 +33,11 @@ def recover(
     timeout_ms: TimeoutOption = DEFAULT_TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Make linearizable buckets available after data loss.
+    """Accept a loss of data, and make the buckets available again.
 
-    A partition refuses requests if half of its owners or more have lost their data or were removed. This command merges
-    the records of the remaining owners, which must all be up, and lets them vote again. Other partitions are unchanged.
+    A partition refuses strict reads if W of its owners have started empty or from a backup. It refuses linearizable
+    requests if half of its owners or more have lost their data or were removed. This command continues with the
+    records of the remaining owners, which must all be up. Other partitions are unchanged.
 
     Acknowledged writes may be lost, and a held lock may be granted again, so stop the lock holders first. The exit code
     is 1 if partitions still need recovery. Without --accept-data-loss, the command only lists them.
@@ -46,7 +47,7 @@ def recover(
     with connect(nodes, timeout_ms) as client:
         snapshot = inspect_cluster(client, timeout_ms)
         missing = snapshot.missing_majorities()
-        affected = missing.incomplete
+        affected = _affected(snapshot)
         if affected and accept_data_loss:
             affected = _recover(client, snapshot, min_token, timeout_ms)
     if as_json:
@@ -63,8 +64,14 @@ def recover(
         raise typer.Exit(FAILED)
 
 
+def _affected(snapshot: ClusterSnapshot) -> list[int]:
+    """Return the partitions that lack a voting majority, or in which an owner could not recover all writes."""
+    lacking = (each.lacking_writes for each in snapshot.descriptions.values())
+    return sorted(set(snapshot.missing_majorities().incomplete).union(*lacking))
+
+
 def _recover(client: "Client", snapshot: ClusterSnapshot, min_token: int, timeout_ms: int) -> list[int]:
-    """Request recovery until every partition has a majority, and return the affected partitions.
+    """Request recovery until no partition needs it, and return the affected partitions.
 
     Each request is based on a new snapshot, so recovery continues after a node restarts or the layout changes.
 
@@ -76,7 +83,7 @@ def _recover(client: "Client", snapshot: ClusterSnapshot, min_token: int, timeou
         while True:
             if names := _missing_nodes(snapshot):
                 raise Refused(f"recovery needs nodes that are unavailable: start, replace or remove {names}")
-            partitions = snapshot.missing_majorities().incomplete
+            partitions = _affected(snapshot)
             if not partitions and _has_one_layout(snapshot):
                 return sorted(affected)
             affected.update(partitions)

@@ -70,7 +70,8 @@ class UsageScan:
         seek, budget = self._replica.store.seeker(), SLICE_BYTES
         while self._remaining and budget > 0 and len(self.samples) <= BUCKETS_FOUND_MAX:
             partition = self._replica.partitions[self._remaining[-1]]
-            if partition.number not in placement.read_here or partition.state not in ("settled", "comparing"):
+            may_hide_bucket = partition.lacks_writes and not all(each.sloppy for each in self._replica.buckets.rules)
+            if partition.number not in placement.read_here or partition.is_stale or may_hide_bucket:
                 self._remaining.pop()
                 self._position = b""
                 continue

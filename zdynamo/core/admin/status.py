@@ -117,7 +117,7 @@ class Status(Service):
             b"", view.me.id, view.me.name, view.cluster, counters, notices, store.engine, store.durability,
             self._step.now_ms - self._started_at_ms, self._hints(), statistics, __version__, NEWEST_LEVEL, view.level,
             self._replica.votes.not_voting(self._placement), wall_ms, self._round_trips.describe(), latest_wall_ms,
-            transfers,
+            transfers, lacking_writes=self._partitions.lacking_writes,
         )  # fmt: skip
 
     def statistics(self) -> dict[str, int]:

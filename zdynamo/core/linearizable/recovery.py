@@ -1,12 +1,16 @@
-"""Handles `zdynamo bucket recover`, which restores the majority of partitions that have too few complete owners.
+"""Handles `zdynamo bucket recover`, which makes partitions available that have too few complete owners.
 
-Each incomplete owner copies the registers and promises of all remaining owners and live members, whether or not they
-vote, and then votes again. This includes quarantined registers (`stale_registers.py`). Every new majority includes such
-an owner, so it has all writes that survive anywhere.
+Ordinary buckets continue with the records that the owners have already exchanged (`transfer/losses.py`).
+
+For linearizable buckets, each incomplete owner copies the registers and promises of all remaining owners and live
+members, whether or not they vote, and then votes again. This includes quarantined registers (`stale_registers.py`).
+Every new majority includes such an owner, so it has all writes that survive anywhere.
 
 The lost stores may have granted terms that no survivor has seen. The owner therefore promises a much higher
 term (`term_after_loss`), which keeps versions and fencing tokens increasing.
 """
+
+from collections.abc import Callable, Iterable
 
 from zdynamo.core.component import Handlers
 from zdynamo.core.context import NodeContext, Service
@@ -22,8 +26,9 @@ OTHER_LAYOUT = "the layout has changed: repeat the request with the current layo
 class Recovery(Service):
     """Starts recoveries and reports their progress. A new layout or a restart ends them, so clients repeat requests."""
 
-    def __init__(self, context: NodeContext, catch_up: CatchUp) -> None:
+    def __init__(self, context: NodeContext, catch_up: CatchUp, accept_loss: Callable[[Iterable[int]], int]) -> None:
         super().__init__(context)
+        self._accept_loss = accept_loss
         self._catch_up = catch_up
 
     def handlers(self) -> Handlers:
@@ -40,6 +45,8 @@ class Recovery(Service):
             return [Reply(client, Refused(request.request, UNTRUSTED_CLOCK, retry=True))]
         remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(self._placement)))
         effects: list[Effect] = [Reply(client, RecoveryProgress(request.request, tuple(remaining)))]
+        if accepted := self._accept_loss(request.partitions):
+            effects.append(LogEvent("partitions.loss_accepted", {"count": accepted}, "warning"))
         if started := self._catch_up.force(remaining, request.min_token >> SEQUENCE_BITS):
             effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning"))
         return effects

@@ -128,7 +128,8 @@ class Surveys(Service, Handler):
             return None
         listed = next(iter(lists.values()))
         key_range = range_of(request.bucket.encode(), partition, prefix=request.prefix)
-        if not (listed.settled and listed.last and is_valid_page(listed, key_range, SCAN_RECORDS)):
+        is_trusted = listed.settled and not listed.intact_needed
+        if not (is_trusted and listed.last and is_valid_page(listed, key_range, SCAN_RECORDS)):
             return None
         if not listed.entries:
             return ()
@@ -142,7 +143,7 @@ class Surveys(Service, Handler):
 
 
 def _contents(listed: ReplicaListed) -> object:
-    return listed.entries, listed.round, listed.settled, listed.last
+    return listed.entries, listed.round, listed.settled, listed.last, listed.intact_needed
 
 
 def _partitions_from(first: int, placement: Placement) -> range:

@@ -155,13 +155,13 @@ class Replica:
         return b"" if stored is None else stored[BIRTH_BYTES:]
 
     def matches(self, key: bytes, digest: int, round: int) -> bool:
-        """Return True if the key's partition is settled, and its record has `digest`.
+        """Return True if the key's partition is settled and intact, and its record has `digest`.
 
         The partition may be one reaping round behind, as after an interrupted pass. If it is ahead, the
         coordinator needs its round to recognize stale replicas.
         """
         partition = self.partitions.get(int.from_bytes(key[:PREFIX_BYTES]))
-        if partition is None or partition.state != "settled" or not partition.owned:
+        if partition is None or not partition.is_healthy or not partition.owned:
             return False
         if not 0 <= round - partition.round <= 1:
             return False
@@ -191,14 +191,16 @@ class Replica:
         comparing = (
             partition.state == "comparing" and partition.owned and not placement.may_have_moved(partition.number)
         )
-        return ReplicaFetched(request, settled, partition.round, b"" if same else record, same, comparing)
+        return ReplicaFetched(
+            request, settled, partition.round, b"" if same else record, same, comparing, partition.intact_needed
+        )
 
     def read_as_coordinator(self, key: bytes, placement: Placement) -> ReplicaFetched | None:
         """Return the local response to a read, or None if this node neither serves the key nor has a hint for it."""
         number = key[0] << 8 | key[1]
         if number in placement.read_here:
             partition = self.partitions[number]
-            if partition.owned and partition.state == "settled":  # The common case of `read_for_peer`.
+            if partition.owned and partition.is_healthy:  # The common case of `read_for_peer`.
                 return ReplicaFetched(0, True, partition.round, (self.store.get(key) or b"")[BIRTH_BYTES:])
             return self.read_for_peer(0, key, placement)
         if self.hints.backlogs and self.hints.targets_of(key):

@@ -18,6 +18,7 @@ from zdynamo.core.replica.damage import load_damage
 from zdynamo.core.store import LOST_WRITES_KEY, OWN_KEYS, Store, load_state
 
 KEY = OWN_KEYS + b"session"
+RESTORED = -1  # The generation of a store that was restored from a backup, to rejoin its cluster.
 
 
 class _SavedSession(Struct, array_like=True):
@@ -76,7 +77,7 @@ class StartupCheck:
         if store.get(COUNTER_KEY) is None:
             return RecoveryCause.LOST_DISK if had_data else RecoveryCause.NONE
         if session.generation < generation:
-            return RecoveryCause.OLD_STORE
+            return RecoveryCause.RESTORED if session.generation == RESTORED else RecoveryCause.OLD_STORE
         if self._damage:
             place = self._damage.place or place
         if place and session.place and not _is_same_place(session, place):
@@ -122,5 +123,5 @@ def trust(store: Store) -> None:
 
 
 def distrust(store: Store) -> None:
-    """Mark the store so that the next process treats it as a stale copy. The caller commits."""
-    store.put(KEY, msgpack.encode(_SavedSession()), synced=True)
+    """Mark the store so that the next process treats it as restored from a backup. The caller commits."""
+    store.put(KEY, msgpack.encode(_SavedSession(generation=RESTORED)), synced=True)

@@ -4,6 +4,7 @@ from zdynamo.core.recovery_causes import FORFEITS, Forfeit, RecoveryCause
 from zdynamo.core.replica.marks import Marks
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
+from zdynamo.core.ring.majorities import overlapping
 from zdynamo.core.ring.placement import Placement
 
 
@@ -34,7 +35,15 @@ class Trust:
         if has_missed_join:
             cause = RecoveryCause.MISSED_JOIN
             self.forfeit(cause)
+        self._require_intact_sources(placement)
         return cause
+
+    def _require_intact_sources(self, placement: Placement) -> None:
+        """Keep the partitions of a lost store from counting in strict reads, until intact owners have refilled them."""
+        for partition in self._replica.partitions.values():
+            if partition.owned and partition.cause.has_lost_store:
+                owners = len(placement.readers[partition.number])
+                partition.require_intact(overlapping(owners, max(2, self._replica.buckets.w_min)))
 
     def forfeit(self, cause: RecoveryCause, *, only: Forfeit = Forfeit.STORE) -> None:
         """Stage the loss of the state that `cause` forfeits, or of `only` a part of it."""

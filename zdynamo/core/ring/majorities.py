@@ -27,6 +27,11 @@ def majority_of(owners: Sequence[NodeId]) -> int:
     return len(owners) // 2 + 1
 
 
+def overlapping(owners: int, w: int) -> int:
+    """Return N-W+1, the number of owners that include one of any `w`."""
+    return owners - min(w, owners) + 1
+
+
 def is_majority(nodes: Container[NodeId], owners: Sequence[NodeId]) -> bool:
     """Return True if `nodes` contains more than half of the owners."""
     return sum(owner in nodes for owner in owners) >= majority_of(owners)

@@ -50,7 +50,9 @@ class PushJob(Job):
     ) -> dict[NodeId, RecordsCompared]:
         self._account.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
         items = tuple(digests.items())
-        request = CompareRecords(UNNUMBERED, partition.number, self._placement.layout, items, partition.loss_at_ms)
+        request = CompareRecords(
+            UNNUMBERED, partition.number, self._placement.layout, items, partition.loss_at_ms, partition.intact_needed
+        )
         comparisons = self.send(owners, request, RecordsCompared)
         await self.wait_for_responses()
         return comparisons

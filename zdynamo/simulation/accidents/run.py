@@ -1,10 +1,12 @@
 """A seeded run in which several nodes start empty, and their disks or backups return later, in any order.
 
-Clients write and delete, tombstones are reaped, and nodes join meanwhile. Every write that is still on a disk must be
-readable afterwards. Then one stale disk returns to the recovered cluster, and must revive no deleted key.
+Clients write and delete, tombstones are reaped, and nodes join meanwhile. Until an operator accepts the loss, a strict
+read must be right or fail. Every write that is still on a disk must be readable afterwards. Then one stale disk
+returns to the recovered cluster, and must revive no deleted key.
 Finally, a node with an old layout misplaces the keys of a grouped bucket, and must move them.
 """
 
+from collections.abc import Collection, Container, Iterator, Sequence
 from functools import partial
 from random import Random
 
@@ -16,6 +18,7 @@ from zdynamo.protocol.cluster import Bucket, ClusterBucket
 from zdynamo.simulation.accidents.workload import LINEARIZABLE, AccidentWorkload
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.checks import cluster_invariants
+from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import all_vote
@@ -25,6 +28,7 @@ from zdynamo.simulation.faults.members import CANCELLED_JOIN, cancel_join
 from zdynamo.simulation.faults.schedule import FaultRecord
 from zdynamo.simulation.latency.workload import BUCKETS
 from zdynamo.simulation.run_base import CONVERGENCE_MS, POLL_MS, ProductionRun, RunPlan, enough_partitions
+from zdynamo.simulation.simulator import Simulation
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 NODES = (3, 4, 5, 5)
@@ -32,11 +36,28 @@ CALL_INTERVAL_MS = 150
 SHARING_MS = 3_000  # The time in which all owners must learn of a loss.
 PACE = 0.2  # Each pause between two faults lasts up to this share of the time of an eventually consistent run.
 GROUPED = ClusterBucket(Bucket("grouped"), state="creating", grouped=True)
+
+
+def _intact(simulation: Simulation, partitions: Container[int] | None = None) -> Iterator[Violation]:
+    """Check that no owner still refuses the strict reads of these partitions, which default to all."""
+    for name, process in simulation.nodes.items():
+        for number in process.node.replica.partitions.lacking_writes:
+            if partitions is None or number in partitions:
+                yield Violation("serves-again", f"{name} still refuses strict reads of partition {number}")
+
+
+def _refilled(first_owners: Sequence[Collection[str]], lost: set[str], simulation: Simulation) -> Iterator[Violation]:
+    """Check that a partition needs no operator if it has kept its owners, and at most one of their disks is lost."""
+    pairs = enumerate(zip(first_owners, cluster_invariants.owners_by_partition(simulation), strict=True))
+    return _intact(simulation, {number for number, (old, new) in pairs if {*old} == {*new} and len(lost & {*old}) < 2})
+
+
 CONVERGED: list[Audit] = [
     cluster_invariants.ready,
     cluster_invariants.hints_drained,
     cluster_invariants.convergence,
     all_vote,
+    _intact,
 ]
 
 
@@ -69,12 +90,16 @@ class AccidentRun(ProductionRun):
         backups = {name: self._back_up(name) for name in victims if self._toss_coin()}
         self._perhaps_cancel_join()
         self._perhaps_join()
+        first_owners = cluster_invariants.owners_by_partition(self.simulation)
         disks = self._start_empty(victims) | backups
+        self._read_all(is_final=False)
         owners = cluster_invariants.owners_by_partition(self.simulation)
         self._perhaps_join()
         has_moved = owners != cluster_invariants.owners_by_partition(self.simulation)
         self._result.coverage["runs with a rebalance among empty owners"] += has_moved
-        self._return_disks(disks)
+        returned = self._return_disks(disks)
+        lost = set(victims).difference(returned).union(backups)
+        self._wait_for([partial(_refilled, first_owners, lost)])
         self._recover()
         self._read_all()
         self._return_one_stale_disk()
@@ -95,6 +120,7 @@ class AccidentRun(ProductionRun):
             for name in survivors:
                 self.simulation.cut_power(name)
                 self._restart(name, self.simulation.disks[name], fault="power-cut")
+        self._workload.before_empty_start()
         for name in victims:
             self._restart(name, self._make_disk(name), fault="start-empty")
         self._wait_for([cluster_invariants.one_view])
@@ -102,9 +128,11 @@ class AccidentRun(ProductionRun):
         self._work()
         return disks
 
-    def _return_disks(self, disks: dict[str, Disk]) -> None:
-        """Reattach all disks or all but one, in any order, some together and some after a pause."""
-        for name in self._random.sample(sorted(disks), len(disks) - self._toss_coin()):
+    def _return_disks(self, disks: dict[str, Disk]) -> list[str]:
+        """Reattach all disks or all but one, in any order, some together and some after a pause. Return the nodes."""
+        self._workload.have_disks_returned = True
+        names = self._random.sample(sorted(disks), len(disks) - self._toss_coin())
+        for name in names:
             self._restart(
                 name, disks[name], fault="backup-returns" if disks[name].kept.is_rejoining else "disk-returns"
             )
@@ -112,9 +140,10 @@ class AccidentRun(ProductionRun):
                 self._work()
         self._wait_for([cluster_invariants.one_view])
         self._work()
+        return names
 
     def _recover(self) -> None:
-        """Check that no linearizable key has gone back in time, and then act like `zdynamo bucket recover`."""
+        """Check that no key has gone back in time, and then act like `zdynamo bucket recover`."""
         self._read_all(is_final=False)
         self._workload.forget_destroyed()
         self._wait_for(CONVERGED, recovers=True)
@@ -202,7 +231,8 @@ class AccidentRun(ProductionRun):
             each.placement.me: each.replica.votes.not_voting(each.placement) for each in nodes if each.placement
         }
         layout = self.simulation.views[0].layout
-        if partitions := tuple(missing_majorities(layout, not_voting).incomplete):
+        lacking = {number for each in nodes for number in each.replica.partitions.lacking_writes}
+        if partitions := tuple(sorted(lacking.union(missing_majorities(layout, not_voting).incomplete))):
             self._result.coverage["runs with a forced recovery"] = 1
             for name in self.simulation.nodes:
                 self.simulation.request(

@@ -8,7 +8,7 @@ from zdynamo.client.api.validation import UNSENT, make_delete, make_get, make_pu
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.core.replica.quarantine import KEY as QUARANTINE
 from zdynamo.core.replica.quarantine import ROUND_BYTES
-from zdynamo.protocol.client import Absent, ChangeBucket, DataRequest, Found
+from zdynamo.protocol.client import Absent, ChangeBucket, DataRequest, Found, QuorumNotMet
 from zdynamo.protocol.keyspace import partition_of_storage_key
 from zdynamo.protocol.request_types import SUCCESS_RESPONSES
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -40,6 +40,9 @@ class AccidentWorkload:
         self._calls = 0
         self._sent: dict[Key, bytes | None] = {}  # Like `labels`, but includes the calls in progress.
         self._unsynced: set[tuple[Key, bytes]] = set()
+        self._undone: set[tuple[Key, bytes | None]] = set()  # The calls that a power cut undid on some survivor.
+        self._before_loss: dict[Key, bytes | None] = {}  # `_sent` at the empty start.
+        self.have_disks_returned = False
 
     def make_random_calls(self) -> None:
         """Create a key and one that expires, and replace, delete or read an earlier key."""
@@ -70,9 +73,12 @@ class AccidentWorkload:
             self._change((LATE, key), make_put(key, ("", key), LATE, w=1), label=key, address=f"{only_at}:client")
 
     def read(self, key: Key, *, is_final: bool = False) -> None:
-        """Read a key. A final read must return its last write, and so must any linearizable read that succeeds."""
+        """Read a key. A final read must return its last write, and so must any strict read that succeeds."""
         judge = partial(self._judge_read, key, self.labels.pop(key), is_final=is_final)
         self.client.ask(make_get(key[1], key[0]), DEADLINE_MS, judge)
+
+    def before_empty_start(self) -> None:
+        self._before_loss = dict(self._sent)
 
     def before_power_cut(self, *, emptied: set[str]) -> None:
         """Note the writes that no survivor has fsynced, unless several of their owners will start empty.
@@ -84,6 +90,8 @@ class AccidentWorkload:
         stores = [disk.store for name, disk in simulation.disks.items() if name not in emptied]
         for key, label in self._sent.items():
             at = simulation.storage_key(*key)
+            if any(store.get(at) != store.get_synced(at) for store in stores):
+                self._undone.add((key, label))
             emptied_owners = emptied.intersection(owners[partition_of_storage_key(at)])
             if label is None or key[0] == LINEARIZABLE or len(emptied_owners) > 1:
                 continue
@@ -139,14 +147,29 @@ class AccidentWorkload:
     def _judge_read(self, key: Key, label: bytes | None, outcome: Outcome, *, is_final: bool) -> None:
         self.labels[key] = label
         has_succeeded = self._count(key, "get", outcome)
+        if isinstance(outcome, QuorumNotMet) and self._before_loss and key[0] != LINEARIZABLE:
+            self._result.coverage["reads refused after a loss"] += 1
         if label is None:
             is_right = isinstance(outcome, Absent)
         else:
             is_right = isinstance(outcome, Found) and any(label in each.value for each in outcome.siblings)
-        if not is_right and (is_final or (has_succeeded and key[0] == LINEARIZABLE)):
+        if not is_right and (is_final or (has_succeeded and self._must_be_fresh(key, label))):
             promise = "no-resurrection" if label is None else "no-lost-write"
             description = f"a read at {self._simulation.time_ms} ms expected {label!r}, but returned {outcome}"
             self._result.violations.append(Violation(promise, description, key))
+
+    def _must_be_fresh(self, key: Key, label: bytes | None) -> bool:
+        """Return True if a read may not miss the key's last call, although the loss has not been accepted yet.
+
+        [exemption: stale-read] [exemption: unsynced] [exemption: returned-disks]
+        """
+        if key[0] == LINEARIZABLE:
+            return True
+        if self._simulation.limits.sloppy or (key, label) in self._undone:
+            return False
+        if not self.have_disks_returned:
+            return True
+        return label is not None and (self._before_loss.get(key) == label or self._is_stored(key, label))
 
     def _count(self, key: Key, call: str, outcome: Outcome) -> bool:
         """Record the outcome of a call, and return True if it succeeded."""

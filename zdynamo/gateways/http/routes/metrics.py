@@ -146,7 +146,7 @@ METRICS: dict[str, Metric] = {
         "partitions_taking_over", "Newly assigned partitions still being copied while other nodes serve reads."
     ),
     "partitions.emptied": Metric(
-        "partitions_emptied", "Partitions that may lack keys because this node and other owners recently lost data."
+        "partitions_emptied", "Partitions that may lack keys because this node and other owners have lost data."
     ),
     "partitions.unshared": Metric("partitions_unshared", "Partitions to push to owners that may have lost keys."),
     "partitions.left_over": Metric(
