@@ -4,7 +4,16 @@ import pytest
 from msgspec.structs import replace
 from support.owners import BUCKET, VOTING, Owners
 
-from zdynamo.protocol.client import GROUP, KeysListed, ListKeys, OutcomeUnknown, QuorumNotMet, Refused, SurveyKeys
+from zdynamo.protocol.client import (
+    GROUP,
+    KeysListed,
+    ListKeys,
+    OutcomeUnknown,
+    Overloaded,
+    QuorumNotMet,
+    Refused,
+    SurveyKeys,
+)
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import (
     Forward,
@@ -340,3 +349,15 @@ def test_a_listing_fails_if_the_read_of_a_key_has_an_unknown_outcome():
         owners.deliver([(owner, "d", Forwarded(forward.request, OutcomeUnknown(request.request, 2, 1)))])
 
     assert type(owners.response(request)) is QuorumNotMet
+
+
+def test_the_reads_of_listings_count_towards_the_bytes_in_flight():
+    owners = Owners(in_flight_bytes_max=2_500)
+    owners.run(owners.put("a", bytes(1_000)), "ab")  # Node c disagrees, so each listing must read the key.
+
+    requests = [begin(owners, "a") for _ in range(3)]
+    owners.flow("ac", (ListReplica, ReplicaListed))
+    owners.flow("ac", LISTING)
+
+    assert [type(owners.response(each)) for each in requests] == [KeysListed, KeysListed, Overloaded]
+    assert not any(owners.nodes["a"].in_progress().values())

@@ -240,24 +240,28 @@ class Listings(Service, Handler):
         return self._read(listing, doubtful, pr=pr)
 
     def _read(self, listing: Listing, keys: list[bytes], *, pr: int) -> list[Effect]:
-        """Get the keys as a client would, and then respond."""
+        """Get the keys as a client would, and then respond. A get can rewrite its record, so its size is in flight."""
         if not keys:
             return self._respond(listing)
         request = listing.request
-        if self._pending.listing_reads + len(keys) > ALL_READS_MAX:
+        is_full = self._pending.bytes_in_flight >= self._limits.in_flight_bytes_max
+        if is_full or self._pending.listing_reads + len(keys) > ALL_READS_MAX:
             return self._finish(listing, self._admission.overloaded(request.request))
         header = request.request, request.cluster, request.deadline_ms, request.bucket
         listing.unread = set(keys)
         effects: list[Effect] = []
         for key in keys:
             if not listing.answered:
+                size = len(self._replica.fetch(key))
                 self._pending.listing_reads += 1
+                self._pending.bytes_in_flight += size
                 get = Get(*header, split_storage_key(key)[2], r=pr, pr=pr)
-                effects += self._route(partial(self._on_read, listing, key), get, listing.due_ms)
+                effects += self._route(partial(self._on_read, listing, key, size), get, listing.due_ms)
         return effects
 
-    def _on_read(self, listing: Listing, key: bytes, response: DataAnswer) -> list[Effect]:
+    def _on_read(self, listing: Listing, key: bytes, size: int, response: DataAnswer) -> list[Effect]:
         self._pending.listing_reads -= 1
+        self._pending.bytes_in_flight -= size
         if listing.answered:
             return []
         if isinstance(response, QuorumNotMet | Overloaded | Refused):
