@@ -118,7 +118,7 @@ class Hosts:
             finally:
                 _check(_libc.setns(previous.fileno(), CLONE_NEWNET))
 
-    def configure(self, name: str, setting: str, value: int) -> None:
+    def configure(self, name: str, setting: str, value: int | str) -> None:
         """Change one of a host's `net.ipv4` kernel settings, such as `tcp_retries2`."""
         with self.entered(name):
             Path("/proc/sys/net/ipv4", setting).write_text(str(value))

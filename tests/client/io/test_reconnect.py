@@ -86,3 +86,18 @@ def answers(client: Client) -> bool:
         return not client.get("k").exists
     except errors.Unreachable:
         return False
+
+
+@pytest.mark.slow
+def test_a_handshake_that_times_out_does_not_blame_the_token() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as frozen,  # Its kernel accepts connections, but nothing reads them.
+        zmq.Context() as context,
+        closing(Sockets(context)) as sockets,
+    ):
+        address = f"tcp://127.0.0.1:{frozen.getsockname()[1]}"
+        sockets.connect(address)
+        while not (events := sockets.wait(None)):
+            pass
+
+    assert events[0] == Disconnected(address, problem="")

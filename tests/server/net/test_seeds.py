@@ -96,9 +96,12 @@ def test_only_a_topology_or_a_refusal_counts_as_the_response_of_a_seed(frame, ev
     with capture_logs() as logs, seeds_and_listener() as (seeds, poller, _, seed, port):
         seeds.ask(f"127.0.0.1:{port}", "")
         seed.send_multipart([seed.recv_multipart()[0], frame])
-        ((dealer, _),) = poller.poll(WITHIN_S * 1000)
+        responses, ready = [], None
+        while ready is None or ready.type != zmq.DEALER:  # Its monitor is ready first.
+            ready, _ = poller.poll(WITHIN_S * 1000)[0]
+            responses += seeds.answers(ready)
 
-        assert list(seeds.answers(dealer)) == []
+        assert responses == []
 
     assert [log["event"] for log in logs] == events
 

@@ -36,6 +36,7 @@ from zdynamo.server.threads.router import STOP, Router
 
 # The cluster stays in the forming state, and so reacts to other clusters.
 CONSTANTS = Constants(16, 3, HASH_VERSION, min_members=9)
+GOSSIP_BYTES_MAX = 2**20
 FAST = MembershipTiming(heartbeat_ms=10)
 
 
@@ -47,7 +48,10 @@ class RouterHarness:
     ) -> None:
         channels = Channels(context, "a")
         self.news, self.views, self.mail = channels.sink("news"), channels.source("views"), channels.source("mail")
-        pub, sub = external_socket(context, zmq.PUB), external_socket(context, zmq.SUB)
+        pub, sub = (
+            external_socket(context, zmq.PUB),
+            external_socket(context, zmq.SUB, message_bytes_max=GOSSIP_BYTES_MAX),
+        )
         sub.setsockopt(zmq.SUBSCRIBE, b"")
         pub.bind("inproc://a-gossip")
         self.peer = external_socket(context, zmq.PUB)
@@ -435,3 +439,18 @@ def test_a_large_cluster_uses_topics_for_heartbeats_and_still_receives_broadcast
         while "new" not in names(node.next_view()):
             pass
         assert any(node.listener.recv_multipart()[0] == heartbeat_topic(node.me) for _ in range(200))
+
+
+@pytest.mark.slow
+def test_gossip_resumes_after_a_message_over_the_limit() -> None:
+    with leak_checked_context() as context, routing(context) as node, context.socket(zmq.XPUB) as peer:
+        peer.linger, peer.rcvtimeo = 0, int(WITHIN_S * 1000)
+        address = f"127.0.0.1:{peer.bind_to_random_port('tcp://127.0.0.1')}"
+        node.receive(Hello(1, NEWEST_LEVEL, record("b", gossip=address), CONSTANTS, 0, ""))
+        peer.recv()  # The subscription.
+
+        peer.send(bytes(GOSSIP_BYTES_MAX + 1))
+        while peer.recv()[0]:  # An unsubscription shows that the router has closed the connection.
+            pass
+
+        eventually(lambda: peer.poll(10) and peer.recv()[0])

@@ -4,19 +4,18 @@ ZeroMQ has no such limit. Without free descriptors its I/O thread would spin on 
 files. Connections accepted beyond the limit are closed immediately. Existing connections are unaffected.
 """
 
-import struct
 from contextlib import suppress
 from socket import SHUT_RDWR, socket
 
 import zmq
 
+from zdynamo.common.system.monitors import EVENT
 from zdynamo.common.system.processes import FILE_LIMIT_REMEDY, files_max, store_files_max
 from zdynamo.server.log import Log
 from zdynamo.server.threads.channels import Socket, waiting
 
 PEER_FILES_MAX = 256  # Descriptors that only peers may use, capped at an eighth of all.
 EVENTS_MAX = 256  # Monitor events handled per call.
-ACCEPTED = struct.Struct("=Hi")  # A monitor message: the event and the descriptor.
 
 
 class ConnectionLimit:
@@ -36,7 +35,7 @@ class ConnectionLimit:
 
     def enforce(self) -> None:
         for event, _ in waiting(self.monitor, EVENTS_MAX):
-            _, descriptor = ACCEPTED.unpack(event)
+            _, descriptor = EVENT.unpack(event)
             if descriptor >= self._limit:  # Descriptors are allocated lowest first, so this many are in use.
                 self._reject(descriptor)
 

@@ -8,13 +8,14 @@ import zmq
 
 from zdynamo.common.security.curve import set_curve_client
 from zdynamo.common.security.tokens import OPEN, Credential
+from zdynamo.common.system.monitors import read_event
 from zdynamo.common.system.resolver import IP_ADDRESSES_MAX, NameResolver
 from zdynamo.core.membership.events import SeedResponded
 from zdynamo.errors import Malformed
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import DescribeCluster, Refused, Topology
 from zdynamo.server.log import Log
-from zdynamo.server.net.sockets import KEY_RETRY_MS, connect, external_socket
+from zdynamo.server.net.sockets import KEY_RETRY_MS, close_monitored, connect, external_socket, open_monitor
 from zdynamo.server.threads.channels import Context, Socket, offer, waiting
 
 SEEDS_MAX = 32  # Limits both connections and requests awaiting DNS resolution. The oldest is evicted.
@@ -51,6 +52,7 @@ class Seeds:
         self._process_id = process_id  # The ID of every request, by which this node recognizes its own.
         self._dealers: dict[Target, Socket] = {}
         self._targets: dict[Socket, Target] = {}
+        self._monitors: dict[Target, Socket] = {}  # They only reveal a connection of a dealer to itself.
         self._deferred: dict[str, str] = {}  # Maps an unresolved address to the cluster ID to request.
 
     def ask(self, address: str, cluster: str) -> None:
@@ -74,8 +76,11 @@ class Seeds:
             self.ask(address, cluster)
 
     def answers(self, dealer: Socket) -> Iterator[SeedResponded]:
-        """Yield each response waiting on `dealer`, with the seed address that was passed to `ask`."""
-        if dealer not in self._targets:  # The connection has just been evicted.
+        """Yield each response waiting on a polled socket, with the seed address that was passed to `ask`."""
+        if dealer in self._monitors.values():
+            for parts in waiting(dealer, MESSAGES_MAX):
+                read_event(parts[0])
+        if dealer not in self._targets:  # A monitor, or a connection that has just been evicted.
             return
         address, endpoint, _ = self._targets[dealer]
         endpoints = self._resolver.endpoints(address, reached=True)
@@ -91,23 +96,30 @@ class Seeds:
                     yield SeedResponded(address, answer, endpoint, families, is_partial)
 
     def close(self) -> None:
-        for dealer in self._targets:
-            dealer.close(0)
+        for target in list(self._dealers):
+            self._disconnect(target)
 
     def _disconnect(self, target: Target) -> None:
         dealer = self._dealers.pop(target)
         del self._targets[dealer]
+        monitor = self._monitors.pop(target)
         self._poller.unregister(dealer)
-        dealer.close(0)
+        self._poller.unregister(monitor)
+        close_monitored(dealer, monitor)
 
     def _connect(self, target: Target) -> Socket | None:
         """Open a DEALER to a seed. Return None if no descriptor is available; a later request retries."""
         while len(self._dealers) >= SEEDS_MAX:
             self._disconnect(next(iter(self._dealers)))
+        dealer = None
         try:
-            dealer = self._dealers[target] = external_socket(self._context, zmq.DEALER)
+            dealer = external_socket(self._context, zmq.DEALER)
+            monitor = self._monitors[target] = open_monitor(dealer, zmq.EVENT_CONNECTED)
         except zmq.ZMQError:
+            if dealer is not None:
+                dealer.close(0)
             return None
+        self._dealers[target] = dealer
         _, endpoint, credential = target
         dealer.hwm = SEED_HWM
         if len(self._credentials) > 1:  # All credentials but one are rejected repeatedly.
@@ -116,6 +128,7 @@ class Seeds:
         connect(dealer, endpoint)
         self._targets[dealer] = target
         self._poller.register(dealer, zmq.POLLIN)
+        self._poller.register(monitor, zmq.POLLIN)
         return dealer
 
 

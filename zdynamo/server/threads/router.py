@@ -6,6 +6,7 @@ import msgspec
 import zmq
 
 from zdynamo.common.security.tokens import OPEN, Credential
+from zdynamo.common.system.monitors import read_event
 from zdynamo.common.system.resolver import NameResolver
 from zdynamo.core.events import LogEvent, Send, Tick, ToRouter
 from zdynamo.core.membership.events import (
@@ -29,7 +30,7 @@ from zdynamo.server.clock import SYSTEM_CLOCK, Clock
 from zdynamo.server.log import Log
 from zdynamo.server.net.loopback import is_on_other_machine
 from zdynamo.server.net.seeds import Seeds
-from zdynamo.server.net.sockets import connect, disconnect
+from zdynamo.server.net.sockets import KEY_RETRY_MS, close_monitored, connect, disconnect, open_monitor
 from zdynamo.server.threads.channels import Channels, Socket, offer, waiting
 
 MESSAGES_MAX = 512  # Consecutive messages read from one socket.
@@ -81,6 +82,8 @@ class Router:
         self._loopback_problem = loopback_problem  # Why other machines cannot reach this node. Empty if they can.
         self._pub = pub
         self._subs = subs
+        self._monitors = {open_monitor(sub, zmq.EVENT_CONNECTED | zmq.EVENT_DISCONNECTED): sub for sub in subs}
+        self._reconnect_at_ms: dict[tuple[Socket, str], int] = {}  # For each broken connection of a subscriber.
         self._news = channels.source("news")
         self._views = channels.sink("views")
         self._mail = channels.sink("mail")
@@ -96,7 +99,7 @@ class Router:
         self._subscribed: dict[str, int] = {}  # The member generation for which each endpoint was connected.
         self._topics = topics_for(None)  # The caller has subscribed `subs` to all messages.
         self._poller = zmq.Poller()
-        for source in (*subs, self._news, resolver.fd):
+        for source in (*subs, *self._monitors, self._news, resolver.fd):
             self._poller.register(source, zmq.POLLIN)
         process_id = membership.cluster.me.process_id.encode()
         self._seeds = Seeds(channels.context, resolver, self._poller, log, process_id, credentials)
@@ -128,6 +131,8 @@ class Router:
                     self._step(decode_news(parts[1]))
             elif ready in self._subs:
                 self._read_gossip(ready)
+            elif ready in self._monitors:
+                self._read_monitor(ready)
             elif ready == self._resolver.fd:
                 self._read_dns_results()
             else:
@@ -137,6 +142,8 @@ class Router:
         moment = self._clock.now()
         if self._resolver.in_use and moment.monotonic_ms >= self._dns_check_at_ms:
             self._apply_dns_changes()
+        if self._reconnect_at_ms:
+            self._reconnect_due(moment.monotonic_ms)
         if self._unsaved is not None and moment.monotonic_ms >= self._save_retry_at_ms:
             self._persist(self._unsaved)
         if moment.monotonic_ms >= self._membership.next_due_ms:
@@ -166,6 +173,22 @@ class Router:
                 self._send_mail([b"gossip.malformed", b"1"])
                 continue
             self._receive(message.id, message)
+
+    def _read_monitor(self, monitor: Socket) -> None:
+        for message, endpoint in waiting(monitor, MESSAGES_MAX):
+            connection = self._monitors[monitor], endpoint.decode()
+            if read_event(message) == zmq.EVENT_DISCONNECTED:
+                self._reconnect_at_ms[connection] = self._clock.now().monotonic_ms + KEY_RETRY_MS
+            else:
+                self._reconnect_at_ms.pop(connection, None)
+
+    def _reconnect_due(self, now_ms: int) -> None:
+        """Replace the connections that ZeroMQ has not restored. It abandons one after a message over the limit."""
+        for sub, endpoint in [connection for connection, at_ms in self._reconnect_at_ms.items() if at_ms <= now_ms]:
+            del self._reconnect_at_ms[sub, endpoint]
+            if endpoint in self._subscribed:
+                disconnect(sub, endpoint)
+                connect(sub, endpoint)
 
     def _read_dns_results(self) -> None:
         for result in self._resolver.poll():
@@ -251,8 +274,7 @@ class Router:
     def _subscribe(self) -> None:
         """Keep one gossip subscription per endpoint, even if several members advertise that endpoint.
 
-        A new generation gets a new connection, because ZeroMQ does not reconnect an inproc pipe or a connection on
-        which only one side encrypts.
+        A new generation gets a new connection, because ZeroMQ does not reconnect an inproc pipe.
         """
         view = self._view
         if view is None:
@@ -274,5 +296,7 @@ class Router:
 
     def _close(self) -> None:
         self._seeds.close()
-        for socket in (*self._subs, self._news, self._views, self._mail, self._pub):
+        for monitor, sub in self._monitors.items():
+            close_monitored(sub, monitor)
+        for socket in (self._news, self._views, self._mail, self._pub):
             socket.close(0)

@@ -8,7 +8,6 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from struct import unpack_from
 from typing import NamedTuple
 
 import msgspec
@@ -18,9 +17,10 @@ from zdynamo.common.security.curve import HANDSHAKE_FAILED as FAILED
 from zdynamo.common.security.curve import KeyChoice, is_key_rejected, set_curve_client
 from zdynamo.common.system import monotonic
 from zdynamo.common.system.connections import HEARTBEAT_TIMEOUT_MS, HEARTBEATS, set_options
+from zdynamo.common.system.monitors import HandshakeWatch
 from zdynamo.common.system.resolver import NameResolver
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.server.net.sockets import KEY_RETRY_MS, SEND_HWM, connect, external_socket
+from zdynamo.server.net.sockets import KEY_RETRY_MS, SEND_HWM, close_monitored, connect, external_socket, open_monitor
 from zdynamo.server.threads.channels import LINGER_MS, NOW, Channels, Readiness, Socket, offer
 
 PEERS, FRAMES, PIECES, NON_MEMBER = b"p", b"f", b"b", b"s"  # Message types on the outbox.
@@ -30,7 +30,7 @@ NON_MEMBERS_MAX = 8  # Concurrent connections to non-members. The oldest is evic
 NON_MEMBER_TIMEOUT_MS = 2_000  # Time allowed for delivering a message to a non-member.
 HELD_MS_MAX = HEARTBEAT_TIMEOUT_MS  # A frame that has waited longer for a connection is discarded.
 RECHECK_MS = 1_000  # Interval for checking DNS changes and retrying connections that lacked a descriptor.
-WATCHED = zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | FAILED
+WATCHED = zmq.EVENT_CONNECTED | zmq.EVENT_HANDSHAKE_SUCCEEDED | zmq.EVENT_DISCONNECTED | FAILED
 MESSAGES_MAX = 256  # Consecutive messages read from one socket.
 
 
@@ -75,6 +75,7 @@ class Connection:
     is_up: bool = False
     bulk: Socket | None = None  # Carries pieces, so that they do not delay the frames on `dealer`.
     held: deque[HeldFrame] = field(default_factory=deque)
+    handshakes: HandshakeWatch = field(default_factory=HandshakeWatch)
 
     def discard_expired(self, now_ms: int) -> None:
         while self.held and self.held[0].expires_at_ms <= now_ms:
@@ -245,13 +246,12 @@ class Sender:
             dealer.immediate = True  # Discard the queue when the connection is lost.
             self._connection_count += 1
             dealer.routing_id = b"%s-%d" % (self._process_id, self._connection_count)
-            monitor = dealer.get_monitor_socket(WATCHED)
+            monitor = open_monitor(dealer, WATCHED)
         except zmq.ZMQError:
             if dealer is not None:
                 dealer.close(0)
             self._lost.add(peer)
             return False
-        monitor.linger = 0
         is_valid = connect(dealer, endpoint)  # Otherwise, sends report a full queue.
         is_monitored = is_valid and not endpoint.startswith("inproc:")
         self._connections[peer] = Connection(target, endpoint, dealer, monitor, is_monitored)
@@ -261,9 +261,7 @@ class Sender:
     def _disconnect(self, peer: bytes, linger_ms: int = 0) -> None:
         connection = self._connections.pop(peer)
         self._readiness.unwatch(connection.monitor)
-        connection.dealer.disable_monitor()
-        connection.monitor.close(0)
-        connection.dealer.close(linger_ms)
+        close_monitored(connection.dealer, connection.monitor, linger_ms)
         connection.close_bulk(linger_ms)
 
     def _on_monitor_event(self, monitor: Socket) -> None:
@@ -272,7 +270,8 @@ class Sender:
             return
         connection, choice = self._connections[peer], self._choices[peer]
         for parts in self._readiness.take(monitor, MESSAGES_MAX):
-            event = unpack_from("=H", parts[0])[0]
+            if not (event := connection.handshakes.event_of(parts[0], self._now_ms())):
+                continue
             connection.is_up = event == zmq.EVENT_HANDSHAKE_SUCCEEDED
             if connection.is_up:
                 choice.on_success()
