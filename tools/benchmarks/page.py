@@ -14,13 +14,14 @@ from msgspec import Struct, field
 
 from benchmarks.cluster_size import capacity
 from benchmarks.failures import availability, web_sessions
-from benchmarks.open_loop import service_level
+from benchmarks.open_loop import overload, service_level
 from benchmarks.redis_gateway import sentinel_clients
 from benchmarks.sections.availability import render as render_availability
 from benchmarks.sections.backup_delay import render as render_backup_delay
 from benchmarks.sections.capacity import render as render_capacity
 from benchmarks.sections.expiry import render as render_expiry
 from benchmarks.sections.memory import render as render_memory
+from benchmarks.sections.overload import render as render_overload
 from benchmarks.sections.page_cost import render as render_page_cost
 from benchmarks.sections.peers import render as render_peers
 from benchmarks.sections.sentinel_clients import render as render_sentinel_clients
@@ -57,6 +58,7 @@ RESULTS = {
     "page-cost": Section(page_cost, render_page_cost, page_cost.Options()),
     "sites": Section(sites, render_sites, sites.Options()),
     "service-level": Section(service_level, render_service_level, service_level.Options()),
+    "overload": Section(overload, render_overload, overload.Options()),
 }
 FEATURES = {"survey": Section(survey, render_survey, survey.Options())}
 SIZING = {

@@ -53,6 +53,7 @@ class LoadClient:
 
     def __init__(self, process: Popen[bytes]) -> None:
         self._process = process
+        self.pid = process.pid
 
     def offer(self, *, rate: float = 0.0, in_flight: int = 0) -> None:
         """Replace the load with a number of requests per second, or of calls in flight."""

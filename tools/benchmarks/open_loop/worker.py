@@ -7,13 +7,14 @@ this module.
 
 import asyncio
 import gc
+import logging
 import random
 import selectors
 import sys
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count, cycle
 
 import msgspec
@@ -35,6 +36,8 @@ Request = Callable[[bool, bytes], Awaitable[str]]  # Takes `is_put` and a key, a
 class Plan(Struct):
     addresses: list[str]
     keys: int
+    clients: int = 1  # A call goes to a random one. Each has its own connections, window and retry budget.
+    seed: int = 0  # For the choice of keys.
 
 
 class Phase(Struct):
@@ -49,6 +52,7 @@ class Call(Struct, array_like=True, gc=False):
     due_s: float  # The intended send time.
     ended_s: float
     error: str = ""
+    lag_s: float = 0.0  # How long after `due_s` this process started the call.
 
     @property
     def latency_s(self) -> float:
@@ -95,7 +99,7 @@ class Sender:
         self._request = request
         self._keys = plan.keys
         self._tasks = tasks
-        self._random = random.Random(0)
+        self._random = random.Random(plan.seed)
         self._is_put = cycle((False, True))
         self._phases: list[Phase] = []
 
@@ -128,13 +132,15 @@ class Sender:
 
     async def _call(self, due_s: float) -> None:
         key = b"key-%07d" % self._random.randrange(self._keys)
+        lag_s = time.monotonic() - due_s
         error = await self._request(next(self._is_put), key)
-        self.calls.append(Call(due_s, time.monotonic(), error))
+        self.calls.append(Call(due_s, time.monotonic(), error, lag_s))
 
 
 @asynccontextmanager
 async def _connect(plan: Plan) -> AsyncIterator[Request]:
     async def request(is_put: bool, key: bytes) -> str:
+        client = choose(clients)
         try:
             if is_put:
                 await client.put(key, VALUE, bucket=BUCKET)
@@ -144,8 +150,11 @@ async def _connect(plan: Plan) -> AsyncIterator[Request]:
             return type(error).__name__
         return ""
 
-    async with AsyncClient(*plan.addresses) as client:
-        await client.topology(deadline_ms=SETUP_MS)
+    choose = random.Random(plan.seed).choice
+    async with AsyncExitStack() as stack:
+        clients = [await stack.enter_async_context(AsyncClient(*plan.addresses)) for _ in range(plan.clients)]
+        for each in clients:
+            await each.topology(deadline_ms=SETUP_MS)
         yield request
 
 
@@ -163,6 +172,7 @@ async def _run(plan: Plan) -> Trace:
 
 
 def main() -> None:
+    logging.disable(logging.WARNING)  # The trace has the slow and failed calls.
     # The timeout of select has a resolution of a microsecond. That of epoll is rounded up to a millisecond.
     with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selectors.SelectSelector())) as runner:
         trace = runner.run(_run(msgspec.json.decode(sys.argv[1], type=Plan)))
