@@ -200,6 +200,7 @@ class Failover:
 
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
         """Prefer `link`, which has completed a call, to the nodes at which that call had stalled before."""
+        call.bridge = "" if link in self._routes.owners(call.request) else link.address
         if now_ms - link.outstanding.get(call.id, now_ms) >= call.timeout_ms:
             return  # It was slow too, so they may all have waited for the same replicas.
         overtaken = list(takewhile(lambda stalled: stalled is not link, call.stalled_at))
@@ -214,10 +215,9 @@ class Failover:
 
     def has_time(self, call: Call[Any], retry_at_ms: int) -> bool:
         """Return True if enough of the deadline remains for a retry at this time."""
-        needed_ms = REMAINING_MS_MIN
         if not call.attempts_open and call.policy.is_linearizable:
-            needed_ms = max(needed_ms, min(REFUSED_REMAINING_MS_MIN, call.deadline_ms // 10))
-        return call.due_ms - retry_at_ms >= needed_ms
+            return retry_at_ms <= safe_retry_at_ms(call)
+        return call.due_ms - retry_at_ms >= REMAINING_MS_MIN
 
     def _grant_retry(self, call: Call[Any], link: Link, other: Link, now_ms: int) -> bool:
         """Return True if the rules allow an attempt on `other`, and spend any token that it needs."""
@@ -240,6 +240,11 @@ class Failover:
         if waited_ms >= call.timeout_ms and self._health.is_cut_off_or_slow(link):
             return self._budget.spend(self.calls, now_ms)  # Rule 5.
         return False  # Rule 6.
+
+
+def safe_retry_at_ms(call: Call[Any]) -> int:
+    """Return the latest time at which a retry can expect its response before the deadline."""
+    return call.due_ms - max(REMAINING_MS_MIN, min(REFUSED_REMAINING_MS_MIN, call.deadline_ms // 10))
 
 
 def take_backoff_ms(call: Call[Any]) -> int:

@@ -1,0 +1,84 @@
+"""While some owners cannot serve a bucket, one call retries on behalf of all calls that need them.
+
+The first call that backs off becomes the *scout*. The others wait unsent until those owners serve any call of the
+bucket. If the scout ends without success, the newest waiting call takes its place.
+
+The scout's key may fail for a reason of its own, so each waiting call also has a last attempt before its deadline.
+A call that is unavailable throughout thus costs about two attempts, and one that outlasts the outage still succeeds.
+"""
+
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.client.engine.calls import Call, OutageKey
+from zdynamo.client.engine.failover import safe_retry_at_ms
+from zdynamo.client.engine.routing import Link, Routes
+from zdynamo.client.engine.timers import Timers
+
+
+class Outage(Struct):
+    """The calls of one bucket that the same owners have failed to serve."""
+
+    scout: Call[Any]
+    waiting: dict[Call[Any], int] = {}  # In order of arrival, with the ends of their backoffs.
+
+
+class Outages:
+    """The current outages. Invariant: they contain only unfinished calls, whose number flow control bounds."""
+
+    def __init__(self, routes: Routes, timers: Timers) -> None:
+        self.current: dict[OutageKey, Outage] = {}
+        self._routes = routes
+        self._timers = timers
+
+    def affects(self, call: Call[Any]) -> bool:
+        return self._key_of(call) in self.current
+
+    def retry_at_ms(self, call: Call[Any], backoff_ms: int, now_ms: int) -> int:
+        """Return the time of a call's next attempt: after its backoff, unless it waits for a scout.
+
+        A call that has had its last attempt gets its deadline.
+        """
+        _, owners = key = self._key_of(call)
+        if call.bound_to or not owners:
+            return now_ms + backoff_ms
+        if key != call.outage:  # The layout may have changed.
+            self.leave(call)
+        call.outage = key
+        outage = self.current.setdefault(key, Outage(call))
+        if outage.scout is call:
+            return now_ms + backoff_ms
+        outage.waiting[call] = now_ms + backoff_ms
+        wake_times_ms = (call.fails_fast_at_ms, safe_retry_at_ms(call))
+        return int(min((at_ms for at_ms in wake_times_ms if now_ms < at_ms < call.due_ms), default=call.due_ms))
+
+    def on_served(self, call: Call[Any], link: Link) -> None:
+        """End the outage of a call's owners, and resume the calls that wait."""
+        _, owners = key = self._key_of(call)
+        if outage := self.current.pop(key, None):
+            outage.scout.outage = None
+            for other, at_ms in outage.waiting.items():
+                other.outage = None
+                other.bridge = "" if link in owners else link.address
+                self._resume(other, at_ms)
+
+    def leave(self, call: Call[Any]) -> None:
+        """Remove a call from its outage, if it has one."""
+        if call.outage is None:
+            return
+        outage = self.current[call.outage]
+        if outage.scout is not call:
+            del outage.waiting[call]
+        elif outage.waiting:
+            outage.scout, at_ms = outage.waiting.popitem()
+            self._resume(outage.scout, at_ms)
+        else:
+            del self.current[call.outage]
+
+    def _key_of(self, call: Call[Any]) -> OutageKey:
+        return getattr(call.request, "bucket", ""), frozenset(self._routes.owners(call.request))
+
+    def _resume(self, call: Call[Any], at_ms: int) -> None:
+        if call.state == "delayed":
+            self._timers.wake(call, min(at_ms, safe_retry_at_ms(call)))
