@@ -1,13 +1,19 @@
-"""A node that was reverted to a disk snapshot recovers as a copy, and a healthy node never does."""
+"""A node that was reverted to a snapshot undoes no write, and a healthy node is never taken for a copy."""
 
+from functools import partial
 from random import Random
 
 import pytest
+from support.nodes import CLUSTER, LoneNode, sent
 
-from zdynamo.core.replica import marks
+from zdynamo.core.events import FromPeer
+from zdynamo.core.peers.handshake import HELLO_INTERVAL_MS
+from zdynamo.core.replica import journal, marks
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.errors import ZdynamoError
-from zdynamo.protocol.peer import Hello
+from zdynamo.protocol.peer import Frame, Hello, Mark, Ping
+from zdynamo.server.storage.memory import MemoryStore
+from zdynamo.simulation.memory_snapshot import copy_process
 from zdynamo.testkit import simulate
 
 KEYS = [f"item:{number}" for number in range(6)]
@@ -195,3 +201,208 @@ def test_marks_cost_no_fsync_while_writes_continue_and_end_soon_after_them():
     sim.run(10 * marks.FINAL_MS)
 
     assert (during, store.syncs.started - before) == (10, 11)
+
+
+def durable_cluster(fsync_ms=2, **options):
+    """Return a cluster with the default durability, in which only reads and journals repair a replica."""
+    sim = simulate(partitions=4, buckets=BUCKETS, without=("hinted_handoff", "anti_entropy"), **options)
+    sim.simulation.draw_sync_ms = lambda: fsync_ms
+    for name, disk in sim.simulation.disks.items():
+        disk.store.durability = "always"
+        sim.stop(name)
+        sim.start(name)
+    sim.wait_until_ready()
+    sim.simulation.tick_ms = 1
+    return sim
+
+
+def key_of(sim, owner, bucket):
+    return next(key for key in map(str, range(100)) if sim.owners(key, bucket=bucket)[0] == owner)
+
+
+def read_without_b(sim, key, bucket):
+    """Start a and c while b responds late, and return the first value that a client of a gets."""
+    for name in "ac":
+        sim.delay(name, "b", 30)
+        if name not in sim.simulation.nodes:
+            sim.start(name)
+    db = sim.client(via="a")
+    gets = (db.submit_get(key, bucket=bucket) for _ in range(100))
+    return next(get.result().value for get in gets if not get.exception())
+
+
+@pytest.mark.parametrize("witness_fault", ["", "kill", "cut_power"])
+@pytest.mark.parametrize("coordinator", "ab")
+@pytest.mark.parametrize("bucket", ["stock", "default"])
+def test_a_snapshot_undoes_no_write_that_was_acknowledged_just_before_the_crash(bucket, coordinator, witness_fault):
+    sim = durable_cluster()
+    key, db = key_of(sim, coordinator, bucket), sim.client(via=coordinator)
+    db.put(key, 1, bucket=bucket)
+    sim.stop("c")
+    sim.run(3_000)
+    db.put(key, 1, bucket=bucket)
+    sim.run(3_000)
+    snapshot = sim.simulation.disks["a"].copy(snapshot=True)
+    db.put(key, 2, bucket=bucket)
+
+    sim.simulation.revert_disk("a", snapshot)
+    if witness_fault:
+        getattr(sim.simulation, witness_fault)("b")
+        sim.start("b")
+
+    assert read_without_b(sim, key, bucket) == 2
+    assert old_copies(sim) == ({"a"} if (coordinator, witness_fault) == ("b", "") else set())
+
+
+def test_a_node_that_lacks_only_unreported_writes_needs_no_third_owner():
+    sim = durable_cluster(fsync_ms=20)
+    key, voter_id = key_of(sim, "a", "stock"), sim.simulation.nodes["a"].node.replica.votes.voter_id
+    sim.client(via="a").put(key, 1, bucket="stock")
+    sim.stop("c")
+    sim.client(via="a", deadline_ms=10).submit_put(key, 2, bucket="stock")
+    sim.run(10)
+
+    sim.cut_power("a")
+    sim.start("a")
+    sim.run(1_200)
+
+    assert sim.replicas(key, bucket="stock")["a"].values == [2]
+    assert sim.client().get(key, bucket="stock").value == 2
+    assert (sim.simulation.nodes["a"].node.replica.votes.voter_id, old_copies(sim)) == (voter_id, set())
+
+
+def journal_rows(sim, name):
+    return len(list(sim.simulation.disks[name].store.scan(journal.KEY, journal.KEY + b"\xff")))
+
+
+def test_the_journal_is_deleted_after_the_writes_and_does_not_grow_while_a_peer_is_down():
+    sim = durable_cluster()
+    sim.client().put_many(dict.fromkeys(map(str, range(100)), 1))
+    during = journal_rows(sim, "b")
+    sim.kill("c")
+    sim.run(3_000)
+    kept = journal_rows(sim, "b")
+    for value in range(3):
+        sim.client().put_many(dict.fromkeys(map(str, range(100)), value))
+    sim.run(3_000)
+    later = journal_rows(sim, "b")
+
+    sim.start("c")
+    sim.wait_until_ready()
+    sim.client().put("last", 1)
+    sim.run(3_000)
+
+    assert during > 0 and later == kept
+    assert journal_rows(sim, "b") == 0
+
+
+def test_a_full_journal_keeps_the_segments_that_await_a_failed_peer(monkeypatch):
+    monkeypatch.setattr(journal, "SEGMENTS_MAX", 4)
+    keys = []
+    kept = journal.Journal(MemoryStore(), keys, {})
+    for number in range(10):
+        keys.append(bytes([number]))
+        kept.awaited["a", 1] = 1
+        kept.close_segment(0)
+
+    assert kept.keys_for("a", 2) == {bytes([number]) for number in (0, 1, 8, 9)}
+
+
+def memory_snapshot(sim):
+    sim.run_until(lambda: copy_process(sim.simulation.nodes["a"]) is not None)
+    return copy_process(sim.simulation.nodes["a"])
+
+
+@pytest.mark.parametrize("age", ["one write", "seconds", "restart"])
+@pytest.mark.parametrize("bucket", ["stock", "default"])
+def test_a_process_that_resumes_from_a_snapshot_undoes_no_write(bucket, age):
+    sim = durable_cluster()
+    key, db = key_of(sim, "a", bucket), sim.client(via="a")
+    db.put(key, 1, bucket=bucket)
+    sim.stop("c")
+    sim.run(3_000)
+    snapshot = memory_snapshot(sim)
+    actors = set(snapshot.node.actors)
+    if age == "restart":
+        sim.kill("a")
+        sim.start("a")
+    db.put(key, 2, bucket=bucket)
+    sim.run(0 if age == "one write" else 2_000)
+    sim.start("c")
+    sim.run(0 if age == "one write" else 500)
+    sim.delay("a", "b", 30)
+
+    sim.simulation.resume_snapshot(snapshot)
+
+    assert read_without_b(sim, key, bucket) == 2
+    assert old_copies(sim) == {"a"}
+    assert actors.isdisjoint(snapshot.node.actors)
+
+
+@pytest.mark.parametrize("bucket", ["stock", "default"])
+def test_a_write_that_a_resumed_process_begins_alone_replaces_no_acknowledged_one(bucket):
+    sim = durable_cluster()
+    key = key_of(sim, "a", bucket)
+    write = partial(sim.client(via="a", deadline_ms=50).submit_put, key, bucket=bucket)
+    sim.client(via="a").put(key, "old", bucket=bucket)
+    snapshot, context = memory_snapshot(sim), sim.client(via="a").get(key, bucket=bucket).context
+    sim.client(via="a").put(key, "acknowledged", bucket=bucket)
+
+    sim.isolate("a")
+    sim.simulation.resume_snapshot(snapshot)
+    for value in ("late", "later"):
+        write(value, context=context).exception()
+    sim.heal()
+    sim.run(2_000)
+    sim.wait_until_ready()
+
+    assert "acknowledged" in sim.client(via="a").get(key, bucket=bucket).siblings
+
+
+def test_the_same_snapshot_is_detected_twice_and_gets_other_ids_each_time():
+    sim = durable_cluster()
+    snapshots = [memory_snapshot(sim), memory_snapshot(sim)]
+    for snapshot in snapshots:
+        write(sim, 1)
+        sim.run(1_000)
+        sim.simulation.resume_snapshot(snapshot)
+        sim.run(1_000)
+        sim.wait_until_ready()
+
+    one, other = (each.node for each in snapshots)
+    assert set(one.actors).isdisjoint(other.actors)
+    assert one.replica.votes.voter_id != other.replica.votes.voter_id
+    assert one.placement.view.old_copy < other.placement.view.old_copy
+
+
+def test_a_lower_mark_is_not_recorded_and_gets_a_hello_with_the_higher_one():
+    node = LoneNode()
+    node.step(FromPeer(Frame(CLUSTER, "b", 1, "a", 1, (Ping(1),), mark=9)))
+    node.monotonic_ms += HELLO_INTERVAL_MS
+
+    effects = node.step(FromPeer(Frame(CLUSTER, "b", 1, "a", 1, (Ping(2),), mark=5)))
+
+    assert [hello.heard_mark for _, hello in sent(effects, Hello)] == [Mark("b", 1, 9)]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_no_running_process_is_taken_for_a_copy_after_broken_connections_and_pauses(seed):
+    sim, random = durable_cluster(seed=seed), Random(seed)
+    sim.disturb(duplication=0.1, delay_ms=(1, 40))
+    db, nodes = sim.client(deadline_ms=200), sim.simulation.nodes
+    puts = []
+    for _ in range(20):
+        name = random.choice("abc")
+        puts += [db.submit_put(key, 1, bucket=random.choice(["default", "stock"])) for key in KEYS[:3]]
+        sim.run(random.randrange(30))
+        for peer in random.sample(sorted(nodes.keys() - {name}), random.choice((1, 2))):
+            nodes[name].lose_peer(peer)
+        sim.pause(paused := random.choice("abc"))
+        sim.run(random.randrange(100))
+        sim.resume(paused)
+        sim.run(random.randrange(200))
+    sim.heal()
+    sim.wait_until_ready()
+
+    assert None in [put.exception() for put in puts]
+    assert old_copies(sim) == set()

@@ -75,7 +75,7 @@ def test_nodes_are_copied_during_a_removal():
 
 
 @pytest.mark.parametrize("has_written", [True, False])
-def test_a_recent_snapshot_is_restored_only_if_a_peer_has_heard_of_a_later_state(has_written):
+def test_a_snapshot_is_restored_whatever_its_peers_have_heard(has_written):
     sim = simulate(partitions=2)
     sim.run(3_000)
     faults = schedule(sim, seed=0)
@@ -87,7 +87,7 @@ def test_a_recent_snapshot_is_restored_only_if_a_peer_has_heard_of_a_later_state
         sim.client().put("cart", 1)
     sim.run(fault.for_ms)
 
-    assert faults.coverage["snapshots since the last start"] == has_written
+    assert faults.coverage["snapshots since the last start"] == 1
     assert any(event.name == "member.old_copy" for _, _, event in sim.simulation.notes) == has_written
 
 

@@ -11,8 +11,9 @@ from zdynamo.core.membership.events import SavedMembership
 from zdynamo.protocol.client import ChangeMember
 from zdynamo.simulation.checks.client_invariants import check
 from zdynamo.simulation.disk import SimulatedStore
-from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
+from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
+from zdynamo.simulation.faults.snapshots import DETECTED_WITHIN_MS
 from zdynamo.simulation.run_base import choose_durability
 from zdynamo.simulation.runs import RandomRun, RunPlan, run, story
 
@@ -129,7 +130,7 @@ def test_a_node_rolled_back_as_its_leave_ends_must_stop_in_time(isolated_ms: int
     member = snapshot.kept.node
     simulation.kill("d")
     run.faults.up("d")
-    simulation.run_until(lambda: run.faults.has_witness("d", snapshot.kept.generation + 1, 0))
+    simulation.run_until(lambda: simulation.nodes["a"].node.generation_of(member) > snapshot.kept.generation)
     simulation.request("d", ChangeMember(bytes(16), "", member, "leave"), lambda _: None)
     simulation.tick_ms = 1
     simulation.run_until(lambda: any(member in view.removed for view in simulation.views))

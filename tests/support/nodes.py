@@ -226,6 +226,10 @@ class LoneNode:
         """Deliver a frame from a peer, and return the effects."""
         return self.step(FromPeer(Frame(CLUSTER, peer, 1, self.view.me.id, 1, messages)))
 
+    def reconnect(self, peer: str) -> list[Effect]:
+        """Repeat the handshake, as a peer does after a broken connection."""
+        return self.receive(peer, self.hello(peer))
+
     def receive_clock(
         self, peer: str, wall_ms: int, *, round_trip_ms: int = 0, is_confirmed: bool = False
     ) -> list[Effect]:

@@ -115,6 +115,15 @@ class Pending:
         self.bytes_in_flight = 0
         self.bytes_to: defaultdict[NodeId, int] = defaultdict(int)
 
+    @property
+    def last_number(self) -> int:
+        return self._number
+
+    @property
+    def oldest_number(self) -> int:
+        """The lowest number of an operation in progress, or else the next number."""
+        return min(self._operations, default=self._number + 1)
+
     def asked_by(self, number: int) -> tuple[Origin, bytes] | None:
         """Return an operation's origin and client request ID, or None if it has completed or has none."""
         operation = self._operations.get(number)

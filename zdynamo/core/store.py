@@ -77,6 +77,11 @@ class Store(Protocol):
         """True if the next commit has anything to write."""
         ...
 
+    @property
+    def staged_keys(self) -> Iterable[bytes]:
+        """The keys that the next commit writes or deletes."""
+        ...
+
     def get(self, key: bytes) -> bytes | None: ...
 
     def prefetch(self, keys: Iterable[bytes]) -> None:

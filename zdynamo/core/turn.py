@@ -103,11 +103,12 @@ class Turn:
 
     def end(self) -> Outgoing:
         """Commit and return the effects that may leave. Raises: StoreFailed, after which the node must stop."""
-        if (self._syncs.has_vote or self._syncs.now_ms >= self._marks.due_ms) and self._store.has_staged:
+        syncs = self._syncs
+        if (syncs.requested > syncs.started or syncs.now_ms >= self._marks.due_ms) and self._store.has_staged:
             self._marks.on_write()
         self._store.commit()
         effects, self._effects = self._effects, []
-        if effects and (self._syncs.is_running or self._syncs.is_paused):
+        if effects and (syncs.is_running or syncs.is_paused):
             effects = self._held.hold(effects)
         if self._held.queues:
             effects = self._held.release() + effects

@@ -104,6 +104,8 @@ def _open_node(world: World, name: str, disk: Disk, random: Random) -> Node:
 class SimulatedNode:
     """A node process, which runs until it is killed or stops itself. Its disk outlives it."""
 
+    last_disconnected_client = b""  # After a snapshot, the responses to this client and all earlier ones are lost.
+
     def __init__(self, world: World, name: str, disk: Disk, profile: Profile) -> None:
         self._world = world
         self.name = name
@@ -150,6 +152,17 @@ class SimulatedNode:
         """True if the node votes in all its partitions, or if no linearizable bucket is active."""
         placement, votes = self.node.placement, self.node.replica.votes
         return placement is not None and not votes.incomplete(placement)
+
+    @property
+    def is_between_turns(self) -> bool:
+        return not (self.paused or self._committing or self._saving or self.disk.store.has_staged)
+
+    def resume_as_copy(self) -> None:
+        """Run a copy of a process. The timers of the original do not wake it, and all its connections are broken."""
+        self._turn_due_ms = self._tick_due_ms = self._router_due_ms = -1
+        self._lost |= {peer: False for peer, name in self.members.items() if name != self.name}
+        self._run_turn()
+        self.resume()
 
     def start(self) -> None:
         self._execute_router_effects(self.membership.start(self._world.now(self.name)))

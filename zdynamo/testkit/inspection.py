@@ -1,6 +1,6 @@
 """Inspection of a simulated cluster's disks and messages by node name, without any effect on the run."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Literal, get_args
@@ -94,7 +94,7 @@ class Inspector:
     def __init__(self, simulation: Simulation) -> None:
         self._simulation = simulation
         self._processes: dict[str, Node] = {}
-        self._actors: dict[int, str] = {}
+        self._actors: list[tuple[Container[int], str]] = []  # Those of each process, with its node's name.
         self._traces: dict[object, tuple[Sequence[Topic], list[Message]]] = {}
         self._ring: tuple[Layout, Ring] | None = None  # The newest layout, and its translation.
         self.commit_count = 0
@@ -102,7 +102,7 @@ class Inspector:
 
     def _on_start(self, started: SimulatedNode) -> None:
         self._processes[started.name] = started.node
-        self._actors[started.node.actor] = started.name
+        self._actors.append((started.node.actors, started.name))
         started.disk.store.watch = self._on_commit
 
     def _on_commit(self, changes: object) -> None:
@@ -167,7 +167,8 @@ class Inspector:
             register = register_in(record)
             values = [decode_value(register.content_type, register.value)] if register.version else []
             return StoredCopy(values, {}, hints)
-        counters = sorted((self._actors[actor], counter) for actor, _, counter in record.clock.entries)
+        entries = record.clock.entries
+        counters = sorted((name, dot[2]) for dot in entries for actors, name in self._actors if dot[0] in actors)
         vector = dict(counters)  # The last and highest counter of each node remains.
         siblings = sorted((each for each in record.siblings if not each.tombstone), key=lambda each: each.time)
         if data_type and siblings:

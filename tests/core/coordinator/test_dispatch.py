@@ -132,8 +132,7 @@ def test_an_unreachable_node_is_tried_last_until_it_responds() -> None:
     node.step(PeerUnreachable(gone))
 
     asked = {forwards(node.submit(put(number, key, context=b"seen")))[0][0] for number in range(20)}
-    node.receive(gone)
-    node.receive(gone, Forwarded(1, Done(request_id(99), b"")))
+    node.reconnect(gone)
     again = {forwards(node.submit(put(number, key, context=b"seen")))[0][0] for number in range(30, 60)}
 
     assert asked == set(owners(node, key)) - {gone}

@@ -109,7 +109,7 @@ def test_a_disconnected_owner_is_replaced_until_it_responds() -> None:
     node.step(PeerUnreachable(lost))
 
     away = node.submit(put(1, node.name))
-    node.receive(lost, ReplicaStored(0))
+    node.reconnect(lost)
     back = node.submit(put(2, node.name))
 
     assert (replica_recipients(away), hint_targets(away)) == ([up], {node.fallbacks[0]: (lost,)})
@@ -463,7 +463,7 @@ def test_an_owner_whose_connection_is_lost_has_to_acknowledge_once_more() -> Non
 
     lost = node.step(PeerUnreachable("b"))
     by_the_other = node.receive("c", ReplicaStored(number))
-    again = node.receive("b", ReplicaStored(number))
+    again = node.receive("b", node.hello("b"), ReplicaStored(number))
 
     assert replica_recipients(lost) == ["b"]
     assert responses(by_the_other) == []

@@ -163,7 +163,7 @@ def test_a_disconnected_target_is_sent_nothing_until_it_responds() -> None:
     node.step(PeerUnreachable(node.others[0]))
 
     away = node.advance(RETRY_MS)
-    node.receive(node.others[0], ReplicaStored(0))
+    node.reconnect(node.others[0])
     back = node.advance(RETRY_MS)
 
     assert (replayed_hints(away), len(replayed_hints(back))) == ([], 1)

@@ -47,7 +47,8 @@ class SyncSchedule:
         self.started = self.finished = self.requested = self.required = 0  # The number of the latest such fsync.
         self.last_commit = 0  # The fsync of the latest commit under the `always` durability, or during a pause.
         self.unsynced: dict[bytes, int] = {}  # The keys whose requested fsync has not finished, with its number.
-        self.has_vote = False  # A register or a promise has been written since the last mark (`replica/marks.py`).
+        # The latest mark (`replica/marks.py`) that is staged, that the running fsync covers, and that is on disk.
+        self.staged_mark = self.syncing_mark = self.durable_mark = 0
         self.is_running = False
         self.is_paused = False
         self.is_behind = False  # At the last `update`, effects waited for a slow fsync.
@@ -91,11 +92,6 @@ class SyncSchedule:
         self.unsynced[key] = self.requested = self.started + 1
         self.due_ms = self.now_ms
 
-    def request_for_vote(self, key: bytes) -> None:
-        """Request an fsync for a register or a promise that the current turn writes."""
-        self.has_vote = True
-        self.request(key)
-
     def require(self) -> None:
         """Make acknowledgements wait until all commits so far, and that of the current turn, are on disk."""
         self.required = self.started + 1
@@ -125,6 +121,7 @@ class SyncSchedule:
     def on_started(self) -> None:
         """Record the start of an fsync, which covers only the commits so far."""
         self.started += 1
+        self.syncing_mark = self.staged_mark
         self.is_running = True
         self._is_dirty = False
         self.started_at_ms = self.now_ms
@@ -134,8 +131,12 @@ class SyncSchedule:
     def on_finished(self, duration_us: int) -> None:
         if not self.is_paused:
             self.finished = self.started
+        self.durable_mark = self.syncing_mark
         self.is_running = False
-        self.unsynced = {key: fsync for key, fsync in self.unsynced.items() if fsync > self.finished}
+        if self.requested > self.finished:
+            self.unsynced = {key: fsync for key, fsync in self.unsynced.items() if fsync > self.finished}
+        else:
+            self.unsynced = {}
         self.started_at_ms = self._syncing_since_ms = NEVER
         self.durations.add(duration_us)
         self._latest = _Sample(self.now_ms, duration_us // 1_000)
@@ -150,6 +151,12 @@ class SyncSchedule:
             if not self.is_paused:
                 self.finished = needed
                 self.unsynced.clear()
+        is_idle = not (self.is_running or self.is_paused)
+        if is_idle and self._latest.duration_ms <= PROMPT_MS and not any(self._slow_samples):
+            self.slow_ms = 0  # The common case of what follows: the disk is idle and fast.
+            self.is_behind = self.is_hung = self.is_lagging = False
+            self.due_ms = self._start_at_ms()
+            return
         running_ms = self.running_ms
         latest_ms = self._latest_ms(running_ms)
         typical_ms = self._typical_slow_ms() if any(self._slow_samples) else 0

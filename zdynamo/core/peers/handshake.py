@@ -3,6 +3,8 @@
 A frame carries the ID and generation of its sender and its recipient. A node that is not the recipient, or has no Hello
 from the sending process, drops the frame and sends a Hello. A sender from another cluster, or with an incompatible
 release, receives a Refusal.
+
+The handshake is repeated after a broken connection, because either process may have resumed from a snapshot.
 """
 
 from collections.abc import Callable
@@ -40,6 +42,8 @@ CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
 HANDSHAKES_MAX = 4096  # Beyond this many peers, Hellos from non-members are ignored.
 REFUSED_MAX = 256  # Refused senders remembered for rate limiting. The oldest are forgotten first.
 
+Evidence = tuple[Mark | None, Mark | None, int]  # See `Marks.evidence_for`.
+
 
 @dataclass(slots=True)
 class Handshake:
@@ -64,12 +68,12 @@ NO_HANDSHAKE = Handshake(received=-1)  # Stands for an unknown peer, and is neve
 class Handshakes(Component):
     """The handshake state of every peer. Dropped frames are counted in `counters`."""
 
-    def __init__(self, step: Step, counters: dict[str, int], heard_mark: Callable[[NodeId], Mark | None]) -> None:
+    def __init__(self, step: Step, counters: dict[str, int], evidence_for: Callable[[NodeId], Evidence]) -> None:
         super().__init__(step)
         self._by_peer: dict[NodeId, Handshake] = {}
         self._refused: dict[str, int] = {}  # The time of the last refusal, by sender.
         self._counters = counters
-        self._heard_mark = heard_mark
+        self._evidence_for = evidence_for
         self._generation = 0  # This node's generation in the Hellos that it has sent.
 
     def handlers(self) -> Handlers:
@@ -116,11 +120,21 @@ class Handshakes(Component):
         handshake.sent = handshake.latest
         handshake.sent_at_ms = self._step.now_ms
         address = self._placement.members[peer].record.addresses.client
+        heard, written, awaited_generation = self._evidence_for(peer)
         hello = Hello(
             view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level,
-            self._heard_mark(peer), RELEASE,
+            heard, RELEASE, written, awaited_generation,
         )  # fmt: skip
         return Send(peer, hello)
+
+    def repeat_hello(self, peer: NodeId) -> list[Effect]:
+        """Send a Hello to a member, unless it has just been sent one."""
+        is_due = self._step.now_ms - self.of(peer).sent_at_ms >= HELLO_INTERVAL_MS
+        return [self.send_hello(peer)] if is_due and peer in self._by_peer and peer in self._placement.members else []
+
+    def on_disconnected(self, peer: NodeId) -> None:
+        """Accept nothing from a member, and report no mark to it, before its next Hello."""
+        self._by_peer.get(peer, Handshake()).received = 0
 
     def accept(self, frame: Frame, placement: Placement | None) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
         """Return a frame's accepted messages and any handshake effects. The caller passes a Hello to `on_hello`.
@@ -148,7 +162,7 @@ class Handshakes(Component):
 
     def _accept_without_handshake(self, frame: Frame) -> tuple[tuple[PeerMessage, ...], list[Effect]]:
         """Accept a frame only if it contains a valid Hello and its sender was not removed or replaced."""
-        sender, handshake = frame.sender, self._by_peer.get(frame.sender)
+        sender = frame.sender
         hello = next((message for message in frame.messages if isinstance(message, Hello)), None)
         is_removed = sender in self._placement.view.removed
         if is_removed or is_replaced(frame.sender_generation, by=self.generation_of(sender)):
@@ -163,11 +177,7 @@ class Handshakes(Component):
                 return (), [ToRouter(frame.cluster, frame.sender, hello)]  # The level is stored before any of its data.
             return frame.messages, []
         self._counters["frames.unexpected"] += 1
-        if handshake is None or frame.sender not in self._placement.members:
-            return (), []
-        if self._step.now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
-            return (), []
-        return (), [self.send_hello(frame.sender)]
+        return (), self.repeat_hello(sender)
 
     def on_hello(self, sender: NodeId, hello: Hello) -> list[Effect]:
         """Record a valid Hello, and respond if the sender has no Hello from this process."""

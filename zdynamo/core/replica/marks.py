@@ -4,22 +4,30 @@ A *mark* is a number that grows with the store. Each process starts at a random 
 its writes. Every frame carries the latest mark that is on disk, so no crash or power cut can undo a mark that a peer
 has heard. The peer saves it, and returns it in its `Hello`. A node whose store lacks that mark has lost fsynced writes.
 
-A node sends no mark to a peer before it has checked that peer's `Hello`, so the evidence outlasts a crash of either.
+A node reports no mark to a peer before it has checked that peer's `Hello`, and a heard mark never falls, so the
+evidence outlasts a crash of either.
+
+A frame also carries the *written* mark, which covers the writes whose fsync is still running. A power cut can undo it,
+so a new process that lacks it only fetches those writes (`journal.py`). A running process loses no commit. If a peer
+has heard any mark that it has not sent, it has *resumed* from a snapshot with memory.
 """
 
-from msgspec import Struct, msgpack
+from msgspec import Struct
+from msgspec.msgpack import encode
 
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect
+from zdynamo.core.pending import Pending
+from zdynamo.core.replica.journal import SEGMENT_KEYS, Journal
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.core.store import OWN_KEYS, Store, load_state
 from zdynamo.core.timers import NEVER, Timers
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import Mark
+from zdynamo.protocol.peer import Frame, Hello, Mark
 
 KEY = OWN_KEYS + b"marks"
-INTERVAL_MS = 100  # Minimum time between the marks that accompany writes. A commit with a vote always has one.
+INTERVAL_MS = 100  # Minimum time between the marks of writes that request no fsync, and between prunings.
 FINAL_MS = 1_000  # After this pause, one more mark covers the last writes, and saves the peers' marks for them.
 STALL_FACTOR = 10  # After a stall, that pause is this many times as long as the stall.
 GENERATIONS_MAX = 32  # The marks of earlier generations are forgotten, and prove nothing.
@@ -30,46 +38,99 @@ class _SavedMarks(Struct, array_like=True):
     cluster: str = ""  # A cluster that is restored from a backup starts without marks.
     own: dict[int, int] = {}  # The last mark by generation.
     heard: dict[NodeId, tuple[int, int]] = {}  # The generation and the last mark of each peer.
+    open_keys: list[bytes] = []  # The open segment of the journal.
 
 
 class Marks(Component):
     """This store's marks, and those that its peers have reported."""
 
-    def __init__(self, step: Step, store: Store, timers: Timers, nonce: int) -> None:
+    def __init__(self, step: Step, store: Store, timers: Timers, pending: Pending, nonce: int) -> None:
         super().__init__(step)
         self._store = store
+        self._syncs = store.syncs
         self._saved = load_state(store, KEY, _SavedMarks)
+        self._pending = pending
         self.heard = self._saved.heard
-        self.due_ms = NEVER  # From this time, a commit with writes must call `on_write`.
+        self._heard_written: dict[NodeId, tuple[int, int]] = {}  # Like `heard`, for the written marks.
+        self.journal = Journal(store, self._saved.open_keys, self.heard)
+        self.due_ms = NEVER  # From this time, a commit with writes must call `on_write`, even without an fsync.
         self._timer = timers.add(self._on_pause)
         self._paused_at_ms = 0  # When the writes count as paused, unless another one follows.
         self._generation = 0
-        self.latest = nonce % 2**62
-        self._unsynced: dict[int, int] = {}  # The last mark that each unfinished fsync covers.
-        self._durable = 0
+        self._first_generation = 0
+        self._first = self._syncs.staged_mark = nonce % 2**62
+        self.written = 0  # The mark of the last commit that has requested an fsync.
+        self._sent_max: dict[NodeId, int] = {}  # By peer, a bound on the marks that this process has sent to it.
+        self._accepted_by: set[NodeId] = set()  # The peers that have known of no later process than this one.
+        self.forked_generation = 0  # The latest generation in which this process ran on after its snapshot.
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
         """Begin the marks of a new generation or cluster."""
         view, saved = placement.view, self._saved
-        placement.drop_former_members(self.heard)
+        for table in (self.heard, self._heard_written, self._sent_max):
+            placement.drop_former_members(table)
+        self._accepted_by.intersection_update(placement.members)
+        self._first_generation = self._first_generation or view.me.generation
         if saved.cluster != view.cluster:
             saved.cluster, saved.own = view.cluster, {}
             self.heard.clear()
         elif self._generation == view.me.generation:
             return
         self._generation, self.due_ms = view.me.generation, 0
-        self._unsynced.clear()
-        self._durable = 0
+        self._syncs.syncing_mark = self._syncs.durable_mark = 0
+        if len(saved.own) >= GENERATIONS_MAX:
+            del saved.own[min(saved.own)]
         self._stage_next()
 
-    def durable(self) -> int:
-        """Return the latest mark of this generation that is on disk, or 0."""
-        while self._unsynced and (fsync := min(self._unsynced)) <= self._store.syncs.finished:
-            self._durable = self._unsynced.pop(fsync)
-        return self._durable
+    def on_frame(self, frame: Frame) -> bool:
+        """Record a frame's marks. Return False if it is behind an earlier one: it is late, or its sender is old."""
+        sender = frame.sender
+        generation = frame.sender_generation
+        written = frame.written
+        if written and written > self.journal.awaited.get(process := (sender, generation), 0):
+            self.journal.awaited[process] = written
+            if frame.mark and (generation, written) > self._heard_written.get(sender, ()):
+                self._heard_written[sender] = generation, written
+        if not frame.mark:
+            return True
+        if (mark := (generation, frame.mark)) < self.heard.get(sender, mark):
+            return False
+        self.heard[sender] = mark
+        return True
 
-    def heard_from(self, peer: NodeId) -> Mark | None:
-        return Mark(peer, *self.heard[peer]) if peer in self.heard else None
+    def evidence_for(self, peer: NodeId) -> tuple[Mark | None, Mark | None, int]:
+        """Return the `heard_mark`, `written_mark` and `awaited_generation` of a `Hello` to a peer."""
+        heard = Mark(peer, *self.heard[peer]) if peer in self.heard else None
+        written = Mark(peer, *self._heard_written[peer]) if peer in self._heard_written else None
+        return heard, written, self.journal.oldest_generation(peer)
+
+    def on_disconnected(self, peer: NodeId) -> None:
+        """Remember the last mark that a peer can have heard, because a resumed process repeats the later ones."""
+        if peer in self._sent_max:
+            self._sent_max[peer] = min(self._sent_max[peer], self._syncs.staged_mark)
+
+    def detect_resumption(self, peer: NodeId, hello: Hello) -> bool:
+        """Check a `Hello`, after which the peer may get marks. Return True if it newly proves this process resumed."""
+        me = self._placement.view.me
+        marks = [each for each in (hello.heard_mark, hello.written_mark) if each and each.node == me.id]
+        own = [each for each in marks if 0 < each.number - self._first < SPAN]
+        sent_max = min(self._sent_max.get(peer, 0), self._syncs.staged_mark)
+        forked = max((each.generation for each in own if each.number > sent_max), default=0)
+        if forked >= me.generation and forked > self.forked_generation:
+            self.forked_generation = forked
+            return True
+        self._sent_max[peer] = self._first + SPAN
+        if all(each in own or each.generation < self._first_generation for each in marks):
+            self._accepted_by.add(peer)
+        elif peer in self._accepted_by:  # The node has restarted since the snapshot.
+            self._accepted_by.clear()
+            return True
+        return False
+
+    @property
+    def is_forked(self) -> bool:
+        """True while this process has a generation in which it has also run after its snapshot."""
+        return 0 < self._generation <= self.forked_generation
 
     def is_lost(self, mark: Mark | None) -> bool:
         """Return True if a peer has heard a mark that this store lacks, unless this process knows that it is old."""
@@ -80,10 +141,22 @@ class Marks(Component):
 
     def on_write(self) -> None:
         """Add the next mark to a commit that writes anyway, so that it needs no fsync of its own."""
-        self._store.syncs.has_vote = False
-        self._paused_at_ms = self._step.now_ms + FINAL_MS
-        self._timer.set(self._paused_at_ms)
-        self.advance()
+        store = self._store
+        syncs = self._syncs
+        saved = self._saved
+        if not self._generation or store.disk_space == "none":
+            return
+        mark = saved.own[self._generation] = syncs.staged_mark = syncs.staged_mark + 1
+        if syncs.requested > syncs.started:
+            self.written = mark
+            saved.open_keys += store.staged_keys
+            if len(saved.open_keys) >= SEGMENT_KEYS:
+                self.journal.close_segment(self._pending.last_number)
+        if syncs.now_ms >= self.due_ms:
+            self._paused_at_ms = syncs.now_ms + FINAL_MS
+            self._timer.set(self._paused_at_ms)
+            self._prune()
+        store.put(KEY, encode(saved))
 
     def _on_pause(self) -> list[Effect]:
         """Stage the final mark. If the last commit has stalled the node, first leave it time for other work."""
@@ -95,23 +168,23 @@ class Marks(Component):
         return []
 
     def advance(self) -> list[Effect]:
-        """Stage the next mark, if the node is a member and its disk has space."""
+        """Stage a mark after the last writes, if the node is a member and its disk has space."""
         if self._generation and self._store.disk_space != "none":
-            self.durable()
-            self.due_ms = self._step.now_ms + INTERVAL_MS
+            self._saved.open_keys += self._store.staged_keys  # The open segment may await peers for these.
+            self.journal.close_segment(self._pending.last_number)
+            self._prune()
             self._stage_next()
         return []
+
+    def _prune(self) -> None:
+        self.due_ms = self._step.now_ms + INTERVAL_MS
+        self.journal.prune(self._pending.oldest_number, self._placement.members)
 
     def forget(self) -> None:
         """Discard the marks of earlier generations, because the node has forfeited all that they could disprove."""
         self._saved.own = {each: mark for each, mark in self._saved.own.items() if each == self._generation}
-        self._store.put(KEY, msgpack.encode(self._saved))
+        self._store.put(KEY, encode(self._saved))
 
     def _stage_next(self) -> None:
-        own = self._saved.own
-        self.latest += 1
-        own[self._generation] = self.latest
-        if len(own) > GENERATIONS_MAX:
-            del own[min(own)]
-        self._unsynced[self._store.syncs.started + 1] = self.latest
-        self._store.put(KEY, msgpack.encode(self._saved))
+        self._saved.own[self._generation] = self._syncs.staged_mark = self._syncs.staged_mark + 1
+        self._store.put(KEY, encode(self._saved))

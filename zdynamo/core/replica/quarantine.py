@@ -8,7 +8,7 @@ A stale copy may itself contain an older quarantine, into which its records are 
 reaping round in which it was moved, so that an entry of the older quarantine is not mistaken for a completed move.
 """
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from zdynamo.core.background.slices import Slice
 from zdynamo.core.records.dots import BIRTH_BYTES, Dots
@@ -89,7 +89,8 @@ class Quarantine:
         birth = stored[:BIRTH_BYTES]
         encoded = stored[BIRTH_BYTES:]
         record = decode_record(encoded) if stored else EMPTY
-        kept = _written_by(self._dots.actor, record) if self._dots.is_of_this_process(int.from_bytes(birth)) else EMPTY
+        is_own = self._dots.is_of_this_process(int.from_bytes(birth))
+        kept = _written_by(self._dots.actors, record) if is_own else EMPTY
         if kept is record:
             self._store.put(KEY + key, round + before)
             return
@@ -105,18 +106,18 @@ class Quarantine:
             partition.tree.replace(key, record, encoded, kept, kept_encoded)
 
 
-def _written_by(actor: int, record: Record) -> Record:
-    """Return the record with only an actor's siblings.
+def _written_by(actors: Container[int], record: Record) -> Record:
+    """Return the record with only the siblings of these actors.
 
     If others are omitted, so are their actors' clock entries, which would delete those siblings on other replicas.
     """
-    siblings = tuple(sibling for sibling in record.siblings if sibling.dot[0] == actor)
+    siblings = tuple(sibling for sibling in record.siblings if sibling.dot[0] in actors)
     if not siblings:
         return EMPTY
     if siblings == record.siblings:
         return record
-    entries = tuple(dot for dot in record.clock.entries if dot[0] == actor)
-    cloud = tuple(dot for dot in record.clock.cloud if dot[0] == actor)
+    entries = tuple(dot for dot in record.clock.entries if dot[0] in actors)
+    cloud = tuple(dot for dot in record.clock.cloud if dot[0] in actors)
     return Record(VersionVector(entries, cloud), siblings)
 
 

@@ -369,7 +369,7 @@ class Replica:
         """Stage a proposed register like `merge`, in a partition that has promised the ballot's term."""
         key = ballot.key
         if self.succeed(ballot):
-            self.store.syncs.request_for_vote(key)
+            self.store.syncs.request(key)
             if ballot.has_lease:
                 self.leases.start(key, decode_register(ballot.record))
             return ""
@@ -409,7 +409,7 @@ class Replica:
             self.tombstones.replace(key, local, record)
         elif new.expires_ms or old.expires_ms or not new.version or not old.version:
             self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms, has_value=new.version > 0)
-        self.store.syncs.request_for_vote(key)
+        self.store.syncs.request(key)
         return ""
 
     def acknowledge(self, request: int, record: Record, merged: Record) -> ReplicaStored:

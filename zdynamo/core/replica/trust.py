@@ -1,24 +1,52 @@
 """Applies the table of forfeits (`core/recovery_causes.py`) to the store, on the process thread."""
 
+from zdynamo.core.events import Randomness
+from zdynamo.core.records.dots import Dots
 from zdynamo.core.recovery_causes import FORFEITS, Forfeit, RecoveryCause
 from zdynamo.core.replica.marks import Marks
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.majorities import overlapping
 from zdynamo.core.ring.placement import Placement
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.internal import StoreReverted
+from zdynamo.protocol.peer import Hello
+
+SALT_FACTOR = 0x9E3779B97F4A7C15  # Odd, so that different salts give different actors, and far apart.
 
 
 class Trust:
     """Withdraws the trust in the store that the startup check or the membership has found unjustified."""
 
-    def __init__(self, replica: Replica, startup_check: StartupCheck, marks: Marks) -> None:
+    def __init__(
+        self, replica: Replica, startup_check: StartupCheck, marks: Marks, dots: Dots, random: Randomness
+    ) -> None:
         """Give up the votes that the startup check doubts. The rest needs a layout to name the owned partitions."""
         self._replica = replica
         self._startup_check = startup_check
         self._marks = marks
+        self._dots = dots
+        self._random = random
         self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
         if startup_check.gaps:
             self.forfeit(RecoveryCause.DAMAGED)
+
+    def check(self, peer: NodeId, hello: Hello) -> StoreReverted | None:
+        """Return the report for the router if a peer's marks prove the store old."""
+        if self._marks.detect_resumption(peer, hello):
+            self._dots.actors.clear()  # Their writes are as old as the snapshot.
+            self.renew_ids(salt=hello.heard_mark.number if hello.heard_mark else 0)
+        if self._marks.is_forked:
+            return StoreReverted(self._marks.forked_generation)
+        return StoreReverted() if self._marks.is_lost(hello.heard_mark) else None
+
+    def renew_ids(self, salt: int) -> None:
+        """Draw a new actor and new voter IDs, because a resumed process would repeat those of its first run.
+
+        The snapshot includes the random source, so `salt` must differ between resumptions.
+        """
+        self._dots.change_actor((self._random.getrandbits(64) + salt * SALT_FACTOR) % 2**64)
+        self._replica.votes.nonce = self._dots.actor
 
     def adopt(self, placement: Placement, before: Placement | None) -> RecoveryCause:
         """Apply a view. Return the cause if all owned partitions must now recover, or else NONE."""

@@ -63,7 +63,7 @@ class Votes:
     def __init__(self, store: Store, *, nonce: int) -> None:
         """Load the state. `nonce` is random for each process, and seeds new voter IDs."""
         self._store = store
-        self._nonce = nonce
+        self.nonce = nonce
         self._partitions: defaultdict[int, PartitionVote] = defaultdict(PartitionVote)
         self._placement: Placement | None = None  # Set while the layout has a linearizable bucket.
         self._is_active = False  # A linearizable bucket has finished its creation.
@@ -257,8 +257,8 @@ class Votes:
             self._store.delete(SALVAGE_KEY)
 
     def _draw_voter_id(self) -> _Voter:
-        self._nonce += 1
-        return _Voter(self._nonce % 2**62 + 1)
+        self.nonce += 1
+        return _Voter(self.nonce % 2**62 + 1)
 
     def _restart_vouching(self, partition: int, majority: int) -> None:
         """Set the majority after a new layout or a catch-up. Other voters may have formed the earlier quorums."""
@@ -270,7 +270,7 @@ class Votes:
     def _save(self, partition: int, *, synced: bool = False) -> None:
         key = PARTITION_KEY + partition.to_bytes(PREFIX_BYTES, "big")
         self._store.put(key, msgpack.encode(self._partitions[partition]), synced=synced)
-        self._store.syncs.request_for_vote(key)
+        self._store.syncs.request(key)
 
 
 def _is_acceptor(partition: int, placement: Placement) -> bool:

@@ -49,6 +49,10 @@ class StagingStore(ABC):
     def has_staged(self) -> bool:
         return bool(self._staged)
 
+    @property
+    def staged_keys(self) -> Iterable[bytes]:
+        return self._staged
+
     def prefetch(self, keys: Iterable[bytes]) -> None:  # noqa: B027 (only an engine with a disk overrides it)
         """Ignore the announcement."""
 

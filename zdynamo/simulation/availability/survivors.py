@@ -14,9 +14,10 @@ from zdynamo.simulation.availability.phase import NOTICED_MS, PREPARED_MS, SPREA
 from zdynamo.simulation.availability.quorums import has_quorum
 from zdynamo.simulation.checks.client_invariants import Violation
 from zdynamo.simulation.checks.cluster_invariants import owners_by_partition
-from zdynamo.simulation.faults.kinds import DETECTED_WITHIN_MS, KINDS
+from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
 from zdynamo.simulation.faults.sites import take_down
+from zdynamo.simulation.faults.snapshots import DETECTED_WITHIN_MS
 from zdynamo.simulation.node import SimulatedNode
 
 STAYS_DOWN = "stays-down"

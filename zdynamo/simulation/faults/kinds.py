@@ -7,19 +7,17 @@ from typing import Any, get_args
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, OWN_KEYS
 from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.simulation.backups import as_rejoining
-from zdynamo.simulation.faults.clocks import all_clocks, one_clock, set_clock
+from zdynamo.simulation.faults.clocks import all_clocks, one_clock
 from zdynamo.simulation.faults.copies import ISOLATED_COPY, isolated_copy
 from zdynamo.simulation.faults.members import JOINING, MEMBER_KINDS, erase_disk
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultSchedule, FaultSkipped
+from zdynamo.simulation.faults.snapshots import ALL_PAUSED, memory_snapshot, recent_snapshot, snapshot
 from zdynamo.simulation.network import OneWayLink, between
 from zdynamo.simulation.node import PausePoint
 
 REJOIN_RATIO = 0.5  # The share of stale copies restored with `zdynamo restore --rejoin`, not as plain directories.
 START_DELAYS_MS = (5_000,) * 9 + (60_000,)  # Upper limits. The long ones are costly to simulate.
 METADATA_RATIO = 0.4  # The share of unreadable ranges that may include metadata.
-ALL_PAUSED = "all paused"
-DISTURBANCES = ("links", "loss", "delay_ms", "slow links", ALL_PAUSED)  # These can delay detecting a reverted node.
-DETECTED_WITHIN_MS = 1_000  # The detection limit without those disturbances. It normally takes milliseconds.
 
 
 def _kill(faults: FaultSchedule) -> ActiveFault:
@@ -324,46 +322,6 @@ def _stale_directory(faults: FaultSchedule) -> ActiveFault:
     return ActiveFault(description, faults.span(500, 10_000), end)
 
 
-def _snapshot(faults: FaultSchedule) -> ActiveFault:
-    """Revert a machine, and often its clock, to a snapshot from before or after its node's last start.
-
-    Only peers that have heard of a later state can detect this. Until they do, the node treats its missing and stale
-    records as authoritative, so this fault excludes network disturbances.
-    [exemption: recent-snapshot] [exemption: reverted-node]
-    """
-    name = faults.victim()
-    faults.claim(f"clock of {name}", *DISTURBANCES)
-    simulation, began_ms = faults.simulation, faults.simulation.time_ms
-    at_ms, snapshot = faults.backup(name, snapshot=True)
-    generation, mark = simulation.disks[name].kept.generation, simulation.nodes[name].node.marks.latest
-    if faults.random.choice((True, False)):
-        simulation.kill(name)
-        faults.up(name)
-
-    def revert() -> None:
-        if name not in simulation.nodes or not faults.may_lose() or not faults.has_witness(name, generation, mark):
-            return
-        faults.coverage["snapshots since the last start"] += (
-            snapshot.kept.generation == simulation.disks[name].kept.generation
-        )
-        simulation.revert_disk(name, snapshot)
-        if faults.random.random() < 0.5:
-            set_clock(faults, name, began_ms - simulation.time_ms)
-        if snapshot.kept.cluster:  # Otherwise the copy predates the node's join, and has nothing stale to serve.
-            faults.reversions.append((name, simulation.time_ms))
-        faults.up(name)
-        faults.losing.add(name)
-
-    def end() -> None:
-        set_clock(faults, name, 0)
-        simulation.at(simulation.time_ms + DETECTED_WITHIN_MS, faults.losing.discard, name)
-
-    for_ms = faults.span(1_000, 8_000)
-    faults.later(for_ms, revert)
-    description = f"{name}, copied at {at_ms} ms"
-    return ActiveFault(description, for_ms + DETECTED_WITHIN_MS, end)
-
-
 KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "kill": _kill,
     "kill-in-turn": _kill_in_turn,
@@ -394,7 +352,9 @@ KINDS: dict[str, Callable[[FaultSchedule], ActiveFault]] = {
     "lost-disk": _lost_disk,
     "old-copy": _stale_directory,
     ISOLATED_COPY: isolated_copy,
-    "snapshot": _snapshot,
+    "snapshot": snapshot,
+    "recent-snapshot": recent_snapshot,
+    "memory-snapshot": memory_snapshot,
     "skew": partial(one_clock, offsets_ms=(-200, -50, 50, 200), for_ms=(1_000, 10_000)),
     "jump": partial(one_clock, offsets_ms=(-3_600_000, -5_000, -600, 600, 5_000, 3_600_000), for_ms=(100, 8_000)),
     "all-clocks": all_clocks,

@@ -26,7 +26,8 @@ EARLIER_RATIO = 0.3  # The share of a node's backups that are one of its earlier
 RETRY_MS = 200  # Delay before a lane retries after a skipped fault.
 DATA_LOSSES = {  # The faults that can destroy a committed write on some disk.
     *("outage", "remove", "replace", "replaced-wakes", "site-loss", "lost-disk", "vote-and-lose-disk", "lost-majority"),
-    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "isolated-copy", "snapshot"),
+    *("power-cut", "truncated-log", "unreadable-range", "old-copy", "isolated-copy"),
+    *("snapshot", "recent-snapshot", "memory-snapshot"),
 }
 
 End = Callable[[], None]
@@ -191,12 +192,6 @@ class FaultSchedule:
         """Return the list of a node's earlier snapshots and their times, under its present cluster and member ID."""
         kept = self.simulation.disks[name].kept
         return self._copies.setdefault((name, kept.cluster, kept.node), [])
-
-    def has_witness(self, name: str, generation: int, mark: int) -> bool:
-        """Return True if a running node that is not paused has heard a later generation or mark of the named node."""
-        member = self.simulation.disks[name].kept.node
-        running = (each.node for each in self.simulation.nodes.values() if not each.paused)
-        return any(node.marks.heard.get(member, ()) > (generation, mark) for node in running)
 
     def claim(self, *names: str) -> None:
         """Reserve resources for the duration of the starting fault. Raises FaultSkipped if any is already claimed."""
