@@ -330,9 +330,10 @@ def test_a_process_that_resumes_from_a_snapshot_undoes_no_write(bucket, age):
     sim.run(0 if age == "one write" else 2_000)
     sim.start("c")
     sim.run(0 if age == "one write" else 500)
-    sim.delay("a", "b", 30)
+    sim.delay("a", "b", 150)
 
     sim.simulation.resume_snapshot(snapshot)
+    sim.run(110)  # Long enough for a handshake with c, but not with b.
 
     assert read_without_b(sim, key, bucket) == 2
     assert old_copies(sim) == {"a"}
