@@ -5,12 +5,14 @@ from random import Random
 
 import pytest
 from support.nodes import CLUSTER, LoneNode, sent
+from support.scenarios import request_id, values
 
 from zdynamo.core.events import FromPeer
 from zdynamo.core.peers.handshake import HELLO_INTERVAL_MS
 from zdynamo.core.replica import journal, marks
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.errors import ZdynamoError
+from zdynamo.protocol.client import Get, Put
 from zdynamo.protocol.peer import Frame, Hello, Mark, Ping
 from zdynamo.server.storage.memory import MemoryStore
 from zdynamo.simulation.memory_snapshot import copy_process
@@ -407,3 +409,115 @@ def test_no_running_process_is_taken_for_a_copy_after_broken_connections_and_pau
 
     assert None in [put.exception() for put in puts]
     assert old_copies(sim) == set()
+
+
+def send_get(sim, key, bucket):
+    """Send a get to a, and return the list that receives its response."""
+    responses = []
+    sim.simulation.request("a", Get(request_id(), "", 2_000, bucket, key.encode()), responses.append)
+    return responses
+
+
+def resume_beside_c(sim, snapshot):
+    """Resume a, which then reaches c at once, and b only after 300 ms."""
+    sim.simulation.kill("a")
+    sim.heal()
+    for name in "ac":
+        sim.delay(name, "b", 300)
+    sim.simulation.resume_snapshot(snapshot)
+
+
+@pytest.mark.parametrize("bucket", ["stock", "default"])
+def test_a_read_that_a_resumed_process_begins_before_its_first_handshake_returns_nothing_old(bucket):
+    sim = durable_cluster()
+    key, db = key_of(sim, "a", bucket), sim.client(via="a")
+    db.put(key, b"old", bucket=bucket)
+    sim.run(3_000)
+    snapshot = memory_snapshot(sim)
+    sim.isolate("c")
+    db.put(key, b"new", bucket=bucket)
+    sim.run(300)
+
+    resume_beside_c(sim, snapshot)
+    gets = []
+    for _ in range(20):
+        gets.append(send_get(sim, key, bucket))
+        sim.run(1)
+    sim.run(2_500)
+
+    assert {value for (response,) in gets for value in values(response)} <= {b"new"}
+
+
+@pytest.mark.parametrize("bucket", ["stock", "default"])
+def test_a_resumed_process_waits_for_a_witness_that_was_down_at_the_snapshot(bucket):
+    sim = durable_cluster()
+    key, db = key_of(sim, "a", bucket), sim.client(via="a")
+    db.put(key, b"old", bucket=bucket)
+    sim.stop("b")
+    sim.wait_until_down("b")
+    sim.run(3_000)
+    snapshot = memory_snapshot(sim)
+    sim.simulation.network.cut |= {("a", "c"), ("b", "c")}
+    sim.start("b")
+    sim.run(1_500)
+    db.put(key, b"new", bucket=bucket)
+
+    resume_beside_c(sim, snapshot)
+    sim.run(200)
+    responses = send_get(sim, key, bucket)
+    sim.run(2_500)
+
+    assert values(responses[0]) <= {b"new"}
+
+
+@pytest.mark.parametrize("away_ms", [0, 1_500])
+@pytest.mark.parametrize("bucket", ["stock", "default"])
+def test_the_repeated_marks_of_a_resumed_process_do_not_release_the_journal_of_a_restarted_witness(bucket, away_ms):
+    sim = durable_cluster(nodes=4 if away_ms else 3)
+    key, db = key_of(sim, "a", bucket), sim.client(via="a")
+    _, witness, lagging = sim.owners(key, bucket=bucket)
+    db.put(key, 1, bucket=bucket)
+    sim.run(3_000)
+    sim.isolate(lagging)
+    sim.run(100)
+    db.put(key, 1, bucket=bucket)
+    sim.run(900)
+    snapshot = memory_snapshot(sim)
+    db.put(key, 2, bucket=bucket)
+    for name in ("a", witness):
+        sim.simulation.kill(name)
+    sim.start(witness)
+    sim.cut("a", witness)
+
+    sim.simulation.resume_snapshot(snapshot)
+    other = next(each for each in map(str, range(100, 200)) if sim.owners(each)[0] == "a")
+    sim.simulation.request("a", Put(request_id(), "", 2_000, "default", other.encode(), b"v", ""), lambda _: None)
+    sim.run(away_ms)
+    sim.reconnect("a", witness)
+    sim.run(3_000)
+
+    assert sim.replicas(key, bucket=bucket)["a"].values == [2]
+
+
+def test_a_process_whose_snapshot_was_taken_without_connections_repeats_no_acknowledged_dot():
+    sim = durable_cluster()
+    key, db = key_of(sim, "a", "default"), sim.client(via="a")
+    db.put(key, "old")
+    context = db.get(key).context
+    for peer in "bc":
+        sim.simulation.nodes["a"].lose_peer(peer)
+    sim.run_until(lambda: sim.simulation.nodes["a"].node.is_cut_off)
+    snapshot = memory_snapshot(sim)
+    assert snapshot.node.is_cut_off
+    sim.run(2_000)
+    db.put(key, "acknowledged")
+
+    sim.isolate("a")
+    sim.simulation.resume_snapshot(snapshot)
+    for value in ("late", "later"):
+        sim.client(via="a", deadline_ms=50).submit_put(key, value, context=context).exception()
+    sim.heal()
+    sim.run(2_000)
+    sim.wait_until_ready()
+
+    assert "acknowledged" in db.get(key).siblings

@@ -7,7 +7,9 @@ A node *waits* as it does after a start: it serves no request, casts no vote and
 - After it has lost all its connections, as a process does that resumes from a snapshot with memory, the first new
   handshake makes it wait for the others. Their marks show whether it was reverted (`replica/marks.py`).
 
-A peer that is down, or has not responded for `WAIT_MS`, is not waited for. Its journal is still fetched later.
+  It also waits for those that it considers down, because that knowledge may be as old as the snapshot.
+
+A peer that has not responded for `WAIT_MS` is not waited for. Its journal is still fetched later.
 """
 
 from collections.abc import Callable
@@ -87,6 +89,9 @@ class Witnesses(Service):
         self._fetching_until_ms: dict[NodeId, int] = {}  # When the wait for each peer's journal ends.
         self.is_cut_off = False  # All connections are lost, so no quorum can include this node.
         self._reconnecting_until_ms = 0  # When the wait for new handshakes ends.
+        # The peers whose Hello or journal is outstanding since then. They get no mark, because a resumed process
+        # repeats the marks that their journals await.
+        self.unheard: set[NodeId] = set()
 
     def handlers(self) -> Handlers:
         return {FetchJournal: self.on_fetch, JournalPage: self._pending.on_response}
@@ -94,12 +99,13 @@ class Witnesses(Service):
     def on_view(self, placement: Placement, before: Placement | None) -> None:
         placement.drop_former_members(self._fetches)
         placement.drop_former_members(self._fetching_until_ms)
+        self.unheard.intersection_update(placement.members)
         if self._reconnecting_until_ms or self._marks.forked_generation:  # The view may end the wait.
             self._timer.by(self._step.now_ms)
 
     def is_waiting(self) -> bool:
         """Return True if the node must not serve yet, and set the timer for the end of that wait."""
-        if self._reconnecting_until_ms and all(map(self._has_handshake, self._peers_up())):
+        if not self.unheard:
             self._reconnecting_until_ms = 0
         until_ms = max([self._reconnecting_until_ms, *self._fetching_until_ms.values()])
         if until_ms > self._step.now_ms:
@@ -112,11 +118,12 @@ class Witnesses(Service):
         if self.is_cut_off:
             self.is_cut_off = False
             self._reconnecting_until_ms = now_ms + WAIT_MS
-        may_have_resumed = now_ms < self._reconnecting_until_ms
+        may_have_resumed = peer in self.unheard
         generation = self._placement.view.me.generation + may_have_resumed
         if not (peer in self._placement.members and 0 < hello.awaited_generation < generation):
+            self.unheard.discard(peer)
             return []
-        if peer not in self._fetches or may_have_resumed:
+        if peer not in self._fetches or now_ms < self._reconnecting_until_ms:
             self._fetching_until_ms[peer] = now_ms + WAIT_MS
         if peer not in self._fetches:
             self._fetches[peer] = self._create_fetch(peer)
@@ -130,13 +137,17 @@ class Witnesses(Service):
 
     def on_finished(self, peer: NodeId) -> None:
         self._fetching_until_ms.pop(peer, None)
+        if self._has_handshake(peer):  # Otherwise its next `Hello` starts another run.
+            self.unheard.discard(peer)
         self._timer.by(self._step.now_ms)
 
     def on_disconnected(self) -> bool:
         """Return True if the last connection has just been lost. The wait begins with the next `Hello`."""
-        if self.is_cut_off or not self._peer_timeouts.lost.issuperset(self._peers_up()):
+        placement = self._placement
+        if self.is_cut_off or not self._peer_timeouts.lost.issuperset(placement.others_up(placement.members)):
             return False
         self.is_cut_off = True
+        self.unheard = placement.members.keys() - {placement.me}
         return True
 
     def on_fetch(self, sender: NodeId, request: FetchJournal) -> list[Effect]:
@@ -153,6 +164,3 @@ class Witnesses(Service):
         if not records:
             self._marks.journal.release(sender, request.generation)
         return [Send(sender, JournalPage(request.request, placement.view.layout.digest, tuple(records)))]
-
-    def _peers_up(self) -> tuple[NodeId, ...]:
-        return self._placement.others_up(self._placement.members)
