@@ -342,19 +342,25 @@ def test_a_process_that_resumes_from_a_snapshot_undoes_no_write(bucket, age):
     assert actors.isdisjoint(snapshot.node.actors)
 
 
+@pytest.mark.parametrize("notices_loss", [True, False])
 @pytest.mark.parametrize("bucket", ["stock", "default"])
-def test_a_write_that_a_resumed_process_begins_alone_replaces_no_acknowledged_one(bucket):
+def test_a_write_that_a_resumed_process_begins_alone_replaces_no_acknowledged_one(bucket, notices_loss):
     sim = durable_cluster()
     key = key_of(sim, "a", bucket)
     write = partial(sim.client(via="a", deadline_ms=50).submit_put, key, bucket=bucket)
     sim.client(via="a").put(key, "old", bucket=bucket)
     snapshot, context = memory_snapshot(sim), sim.client(via="a").get(key, bucket=bucket).context
     sim.client(via="a").put(key, "acknowledged", bucket=bucket)
+    for number in range(0 if notices_loss else 10):  # The peers hear marks that the resumed process does not reach.
+        sim.client(via="a").put("other", number, w=3)
 
     sim.isolate("a")
-    sim.simulation.resume_snapshot(snapshot)
+    sim.simulation.resume_snapshot(snapshot, notices_loss=notices_loss)
     for value in ("late", "later"):
         write(value, context=context).exception()
+    for peer in "bc":
+        snapshot.lose_peer(peer)
+    sim.run(10)
     sim.heal()
     sim.run(2_000)
     sim.wait_until_ready()

@@ -157,10 +157,11 @@ class SimulatedNode:
     def is_between_turns(self) -> bool:
         return not (self.paused or self._committing or self._saving or self.disk.store.has_staged)
 
-    def resume_as_copy(self) -> None:
+    def resume_as_copy(self, *, notices_loss: bool) -> None:
         """Run a copy of a process. The timers of the original do not wake it, and all its connections are broken."""
         self._turn_due_ms = self._tick_due_ms = self._router_due_ms = -1
-        self._lost |= {peer: False for peer, name in self.members.items() if name != self.name}
+        if notices_loss:
+            self._lost |= {peer: False for peer, name in self.members.items() if name != self.name}
         self._run_turn()
         self.resume()
 

@@ -27,6 +27,7 @@ class Trust:
         self._marks = marks
         self._dots = dots
         self._random = random
+        self._has_resumed = False  # Until the view reports the directory as old.
         self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
         if startup_check.gaps:
             self.forfeit(RecoveryCause.DAMAGED)
@@ -34,6 +35,7 @@ class Trust:
     def check(self, peer: NodeId, hello: Hello) -> StoreReverted | None:
         """Return the report for the router if a peer's marks prove the store old."""
         if self._marks.detect_resumption(peer, hello):
+            self._has_resumed = True
             self._dots.actors.clear()  # Their writes are as old as the snapshot.
             self.renew_ids(salt=hello.heard_mark.number if hello.heard_mark else 0)
         if self._marks.is_forked:
@@ -60,11 +62,20 @@ class Trust:
         if self._startup_check.record_stale_report(placement.view.old_copy):
             cause = RecoveryCause.OLD_DIRECTORY
             self.forfeit(cause)
+            if self._has_resumed:
+                self._has_resumed = False
+                self._quarantine_owned(cause)
         if has_missed_join:
             cause = RecoveryCause.MISSED_JOIN
             self.forfeit(cause)
         self._require_intact_sources(placement)
         return cause
+
+    def _quarantine_owned(self, cause: RecoveryCause) -> None:
+        """Set the copies aside, because a resumed process may have given its writes the dots or stamps of others."""
+        for partition in self._replica.partitions.values():
+            if partition.owned:
+                partition.quarantine(partition.round, cause)
 
     def _require_intact_sources(self, placement: Placement) -> None:
         """Keep the partitions of a lost store from counting in strict reads, until intact owners have refilled them."""
