@@ -351,13 +351,14 @@ def test_a_write_that_a_resumed_process_begins_alone_replaces_no_acknowledged_on
     sim.client(via="a").put(key, "old", bucket=bucket)
     snapshot, context = memory_snapshot(sim), sim.client(via="a").get(key, bucket=bucket).context
     sim.client(via="a").put(key, "acknowledged", bucket=bucket)
-    for number in range(0 if notices_loss else 10):  # The peers hear marks that the resumed process does not reach.
-        sim.client(via="a").put("other", number, w=3)
+    sim.run(0 if notices_loss else 3_000)  # The peers discard their journals.
 
     sim.isolate("a")
     sim.simulation.resume_snapshot(snapshot, notices_loss=notices_loss)
     for value in ("late", "later"):
         write(value, context=context).exception()
+    for number in range(0 if notices_loss else 20):  # The process overtakes the marks that its peers have heard.
+        sim.client(via="a", deadline_ms=50).submit_put(f"other {number}", number).exception()
     for peer in "bc":
         snapshot.lose_peer(peer)
     sim.run(10)

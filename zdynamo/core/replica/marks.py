@@ -9,9 +9,13 @@ evidence outlasts a crash of either.
 
 A frame also carries the *written* mark, which covers the writes whose fsync is still running. A power cut can undo it,
 so a new process that lacks it only fetches those writes (`journal.py`). A running process loses no commit. If a peer
-has heard any mark that it has not sent, it has *resumed* from a snapshot with memory.
+has heard any mark that it has not sent, it has *resumed* from a snapshot with memory. Marks skip ahead by an amount
+that depends on the time, so such a process does not reach the marks of its lost run by committing as often.
 """
 
+from collections import deque
+
+import xxhash
 from msgspec import Struct
 from msgspec.msgpack import encode
 
@@ -23,6 +27,7 @@ from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.core.store import OWN_KEYS, Store, load_state
 from zdynamo.core.timers import NEVER, Timers
+from zdynamo.protocol import level6
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Frame, Hello, Mark
 
@@ -31,7 +36,9 @@ INTERVAL_MS = 100  # Minimum time between the marks of writes that request no fs
 FINAL_MS = 1_000  # After this pause, one more mark covers the last writes, and saves the peers' marks for them.
 STALL_FACTOR = 10  # After a stall, that pause is this many times as long as the stall.
 GENERATIONS_MAX = 32  # The marks of earlier generations are forgotten, and prove nothing.
-SPAN = 2**32  # More than the marks of one process, and far less than the distance between two random ones.
+SPAN = 2**48  # More than the marks of one process, and far less than the distance between two random ones.
+SKIP_MAX = 2**16  # Skipped in each interval with writes, but not at level 6, whose nodes assume a smaller span.
+SKIPS_MAX = 1_024  # Earlier skips are forgotten, and prove nothing.
 
 
 class _SavedMarks(Struct, array_like=True):
@@ -60,6 +67,7 @@ class Marks(Component):
         self._first_generation = 0
         self._first = self._syncs.staged_mark = nonce % 2**62
         self.written = 0  # The mark of the last commit that has requested an fsync.
+        self._skipped: deque[range] = deque(maxlen=SKIPS_MAX)
         self._sent_max: dict[NodeId, int] = {}  # By peer, a bound on the marks that this process has sent to it.
         self._accepted_by: set[NodeId] = set()  # The peers that have known of no later process than this one.
         self.forked_generation = 0  # The latest generation in which this process ran on after its snapshot.
@@ -115,7 +123,8 @@ class Marks(Component):
         marks = [each for each in (hello.heard_mark, hello.written_mark) if each and each.node == me.id]
         own = [each for each in marks if 0 < each.number - self._first < SPAN]
         sent_max = min(self._sent_max.get(peer, 0), self._syncs.staged_mark)
-        forked = max((each.generation for each in own if each.number > sent_max), default=0)
+        unsent = [each for each in own if each.number > sent_max or any(each.number in gap for gap in self._skipped)]
+        forked = max((each.generation for each in unsent), default=0)
         if forked >= me.generation and forked > self.forked_generation:
             self.forked_generation = forked
             return True
@@ -156,6 +165,7 @@ class Marks(Component):
             self._paused_at_ms = syncs.now_ms + FINAL_MS
             self._timer.set(self._paused_at_ms)
             self._prune()
+            self._skip()
         store.put(KEY, encode(saved))
 
     def _on_pause(self) -> list[Effect]:
@@ -173,12 +183,21 @@ class Marks(Component):
             self._saved.open_keys += self._store.staged_keys  # The open segment may await peers for these.
             self.journal.close_segment(self._pending.last_number)
             self._prune()
+            self._skip()
             self._stage_next()
         return []
 
     def _prune(self) -> None:
         self.due_ms = self._step.now_ms + INTERVAL_MS
         self.journal.prune(self._pending.oldest_number, self._placement.members)
+
+    def _skip(self) -> None:
+        """Replace the staged mark with a much later one. The caller stages the row."""
+        if self._placement.view.level.active > level6.LEVEL:
+            first = self._syncs.staged_mark + 1
+            gap = range(first, first + xxhash.xxh32_intdigest(b"%d" % self._step.now.wall_ms) % SKIP_MAX)
+            self._skipped.append(gap)
+            self._saved.own[self._generation] = self._syncs.staged_mark = gap.stop
 
     def forget(self) -> None:
         """Discard the marks of earlier generations, because the node has forfeited all that they could disprove."""
