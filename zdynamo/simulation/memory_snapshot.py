@@ -48,8 +48,8 @@ def _is_shared(value: object) -> bool:
 
 
 def copy_process(process: SimulatedNode) -> SimulatedNode | None:
-    """Return a copy for `Simulation.resume_snapshot`, or None while the process is in a turn or runs a coroutine."""
-    if not process.is_between_turns:
+    """Return a copy for `Simulation.resume_snapshot`, or None before the first view, in a turn or in a coroutine."""
+    if process.node.placement is None or not process.is_between_turns:
         return None
     originals: dict[int, Any] = {}
     unvisited: list[Any] = [process]
