@@ -52,7 +52,7 @@ class Seeds:
         self._process_id = process_id  # The ID of every request, by which this node recognizes its own.
         self._dealers: dict[Target, Socket] = {}
         self._targets: dict[Socket, Target] = {}
-        self._monitors: dict[Target, Socket] = {}  # They only reveal a connection of a dealer to itself.
+        self._monitors: dict[Target, Socket] = {}  # They only reveal a TCP connection of a dealer to itself.
         self._deferred: dict[str, str] = {}  # Maps an unresolved address to the cluster ID to request.
 
     def ask(self, address: str, cluster: str) -> None:
@@ -102,25 +102,29 @@ class Seeds:
     def _disconnect(self, target: Target) -> None:
         dealer = self._dealers.pop(target)
         del self._targets[dealer]
-        monitor = self._monitors.pop(target)
         self._poller.unregister(dealer)
-        self._poller.unregister(monitor)
-        close_monitored(dealer, monitor)
+        if monitor := self._monitors.pop(target, None):
+            self._poller.unregister(monitor)
+            close_monitored(dealer, monitor)
+        else:
+            dealer.close(0)
 
     def _connect(self, target: Target) -> Socket | None:
         """Open a DEALER to a seed. Return None if no descriptor is available; a later request retries."""
         while len(self._dealers) >= SEEDS_MAX:
             self._disconnect(next(iter(self._dealers)))
+        _, endpoint, credential = target
         dealer = None
         try:
             dealer = external_socket(self._context, zmq.DEALER)
-            monitor = self._monitors[target] = open_monitor(dealer, zmq.EVENT_CONNECTED)
+            if endpoint.startswith("tcp:"):
+                self._monitors[target] = open_monitor(dealer, zmq.EVENT_CONNECTED)
+                self._poller.register(self._monitors[target], zmq.POLLIN)
         except zmq.ZMQError:
             if dealer is not None:
                 dealer.close(0)
             return None
         self._dealers[target] = dealer
-        _, endpoint, credential = target
         dealer.hwm = SEED_HWM
         if len(self._credentials) > 1:  # All credentials but one are rejected repeatedly.
             dealer.setsockopt(zmq.RECONNECT_IVL, KEY_RETRY_MS)
@@ -128,7 +132,6 @@ class Seeds:
         connect(dealer, endpoint)
         self._targets[dealer] = target
         self._poller.register(dealer, zmq.POLLIN)
-        self._poller.register(monitor, zmq.POLLIN)
         return dealer
 
 
