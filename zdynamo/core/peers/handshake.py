@@ -53,6 +53,7 @@ class Handshake:
     received: int = 0  # The generation whose Hello was received.
     sent: int = 0  # The generation to which a Hello was sent.
     sent_at_ms: int = -HELLO_INTERVAL_MS
+    is_confirmed: bool = False  # The peer's last Hello has confirmed one from this process.
     connected: int = 0  # The generation for which the connection was opened.
     highest_level: int = 0  # The highest feature level that the peer's current process supports.
 
@@ -194,11 +195,14 @@ class Handshakes(Component):
         handshake.latest = handshake.received = max(handshake.latest, member.generation)
         if member.generation == handshake.latest:
             handshake.highest_level = hello.highest
-        if hello.heard_generation == self._placement.view.me.generation or handshake.connected < handshake.latest:
+        was_confirmed = handshake.is_confirmed
+        handshake.is_confirmed = hello.heard_generation == self._placement.view.me.generation
+        if handshake.is_confirmed or handshake.connected < handshake.latest:
             return []  # A new process gets a Hello when the connection to it is opened.
-        if handshake.sent == handshake.latest and self._step.now_ms - handshake.sent_at_ms < HELLO_INTERVAL_MS:
-            return []
-        return [self.send_hello(sender)]
+        # A peer that has lost its connection since the last Hello drops all frames until it gets another.
+        if was_confirmed or handshake.sent != handshake.latest:
+            return [self.send_hello(sender)]
+        return self.repeat_hello(sender)
 
     def on_refusal(self, sender: NodeId, message: Refusal) -> list[Effect]:
         """Log that a peer has refused this node."""
