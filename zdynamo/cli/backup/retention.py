@@ -10,6 +10,7 @@ from zdynamo.cli.backup.manifest import UNFINISHED, Manifest, backups_in
 from zdynamo.common.system.durable import rename_durably
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.errors import StoreDamaged
+from zdynamo.protocol.identity import may_be_same_cluster
 from zdynamo.server.storage.verify import read_partition_states
 
 
@@ -42,7 +43,8 @@ def _has_loss_between(old: Path, new: Path, backups: Mapping[Path, Manifest]) ->
 
 def _complete_backups(folder: Path, cluster: str) -> list[tuple[Path, Manifest]]:
     """Return the complete backups of a cluster, newest first."""
-    return [(path, each) for path, each in backups_in(folder) if each.cluster.id == cluster and not each.partial]
+    complete = ((path, each) for path, each in backups_in(folder) if not each.partial)
+    return [(path, each) for path, each in complete if may_be_same_cluster(each.cluster.id, cluster)]
 
 
 def find_regression(folder: Path, cluster: BackedUpCluster) -> str:

@@ -17,6 +17,7 @@ from zdynamo.core.membership.validation import is_valid_record
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.protocol.cluster import NodeId, is_replaced
+from zdynamo.protocol.identity import may_be_same_cluster
 from zdynamo.protocol.level6 import old_peer
 from zdynamo.protocol.levels import NEWEST_LEVEL
 from zdynamo.protocol.peer import (
@@ -143,7 +144,9 @@ class Handshakes(Component):
         No message from another cluster is accepted, but its Hellos go to the router, because this node may be about to
         join that cluster.
         """
-        if placement is None or frame.cluster != placement.view.cluster:
+        if placement is None or (
+            frame.cluster != placement.view.cluster and not may_be_same_cluster(frame.cluster, placement.view.cluster)
+        ):
             hellos = [message for message in frame.messages if isinstance(message, Hello)]
             to_router: list[Effect] = [ToRouter(frame.cluster, frame.sender, hello) for hello in hellos]
             if placement is None:

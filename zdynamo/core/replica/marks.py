@@ -79,8 +79,8 @@ class Marks(Component):
             placement.drop_former_members(table)
         self._accepted_by.intersection_update(placement.members)
         self._first_generation = self._first_generation or view.me.generation
-        if saved.cluster != view.cluster:
-            saved.cluster, saved.own = view.cluster, {}
+        if saved.cluster != placement.origin:
+            saved.cluster, saved.own = placement.origin, {}
             self.heard.clear()
         elif self._generation == view.me.generation:
             return

@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from zdynamo.core.ring.ring import ring_of
 from zdynamo.protocol.cluster import Layout, NodeId
+from zdynamo.protocol.identity import origin_of
 from zdynamo.simulation.checks.cluster_invariants import all_own
 from zdynamo.simulation.checks.history import ClockError
 from zdynamo.simulation.disk import Disk
@@ -191,7 +192,7 @@ class FaultSchedule:
     def copies_of(self, name: str) -> list[tuple[int, Disk]]:
         """Return the list of a node's earlier snapshots and their times, under its present cluster and member ID."""
         kept = self.simulation.disks[name].kept
-        return self._copies.setdefault((name, kept.cluster, kept.node), [])
+        return self._copies.setdefault((name, origin_of(kept.cluster), kept.node), [])
 
     def claim(self, *names: str) -> None:
         """Reserve resources for the duration of the starting fault. Raises FaultSkipped if any is already claimed."""
@@ -218,7 +219,7 @@ class FaultSchedule:
         if not any(all_own(self.simulation)):
             known = {member.id for view in self.simulation.views for member in view.layout.members}
             self.gone = {name: node for name, node in self.gone.items() if node in known}
-        if len({view.cluster for view in self.simulation.views}) > 1:
+        if len({origin_of(view.cluster) for view in self.simulation.views}) > 1:
             return 0  # A node in a second cluster appears intact, but has none of the data.
         lost = {name for name in names if name not in nodes or name in self.losing or not _is_recovered(nodes[name])}
         lost |= self.gone.keys()

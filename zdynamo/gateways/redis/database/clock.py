@@ -10,6 +10,7 @@ from zdynamo.common.system import monotonic
 from zdynamo.errors import RequestError
 from zdynamo.gateways.redis.replies import CommandError
 from zdynamo.protocol.client import DescribeNode, NodeDescription
+from zdynamo.protocol.identity import answers_to
 
 RETRY_MS = 100  # After this long without a reading, all nodes are asked, so that a frozen one delays few commands.
 WAIT_FRACTION = 2 / 3  # A command waits for a reading for at most this fraction of its time.
@@ -91,4 +92,4 @@ class ClusterClock:
     def _is_reliable(self, node: NodeDescription) -> bool:
         """Return True if the node is in the client's cluster, and its time is trusted."""
         topology = self._client.topology_known
-        return bool(node.latest_wall_ms) and (topology is None or node.cluster == topology.cluster)
+        return bool(node.latest_wall_ms) and (topology is None or answers_to(node.cluster, topology.cluster))
