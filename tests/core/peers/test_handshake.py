@@ -346,3 +346,13 @@ def test_a_forged_hello_from_a_later_generation_does_not_lock_out_the_real_peer(
     HandshakeNode(node).frame(replace(node.hello("b"), member=member("b", **forged)), generation=forged["generation"])
 
     assert sent(HandshakeNode(node).frame(Ping(5)), Pong) == [("b", Pong(5))]
+
+
+def test_a_peer_that_has_lost_its_handshake_gets_one_response_at_once() -> None:
+    receiver = silent_node()
+    receiver.frame(Ping(1))
+    receiver.frame(hello(receiver.node, heard_generation=1))
+
+    responses = [len(sent(receiver.frame(hello(receiver.node, heard_generation=0)), Hello)) for _ in range(2)]
+
+    assert responses == [1, 0]
