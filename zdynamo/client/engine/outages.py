@@ -38,13 +38,13 @@ class Outages:
     def retry_at_ms(self, call: Call[Any], backoff_ms: int, now_ms: int) -> int:
         """Return the time of a call's next attempt: after its backoff, unless it waits for a scout.
 
-        A call that has had its last attempt gets its deadline.
+        A call that has had its last attempt gets its deadline. One that fails fast takes no part in an outage.
         """
         _, owners = key = self._key_of(call)
-        if call.bound_to or not owners:
-            return now_ms + backoff_ms
-        if key != call.outage:  # The layout may have changed.
+        if key != call.outage or call.fails_fast(now_ms):  # The layout may have changed.
             self.leave(call)
+        if call.bound_to or not owners or call.fails_fast(now_ms):
+            return now_ms + backoff_ms
         call.outage = key
         outage = self.current.setdefault(key, Outage(call))
         if outage.scout is call:
@@ -67,14 +67,15 @@ class Outages:
         """Remove a call from its outage, if it has one."""
         if call.outage is None:
             return
-        outage = self.current[call.outage]
+        key, call.outage = call.outage, None
+        outage = self.current[key]
         if outage.scout is not call:
             del outage.waiting[call]
         elif outage.waiting:
             outage.scout, at_ms = outage.waiting.popitem()
             self._resume(outage.scout, at_ms)
         else:
-            del self.current[call.outage]
+            del self.current[key]
 
     def _key_of(self, call: Call[Any]) -> OutageKey:
         return getattr(call.request, "bucket", ""), frozenset(self._routes.owners(call.request))
