@@ -5,9 +5,10 @@ from support.scenarios import NAMES, cluster, request_id, send_request
 
 from zdynamo.gateways.shared.health import node_problems
 from zdynamo.gateways.shared.views import NodeView
-from zdynamo.protocol.background import PartitionPage
+from zdynamo.protocol.background import JournalPage, PartitionPage
 from zdynamo.protocol.client import BucketChanged, ChangeBucket, Delete, DescribeCluster, DescribeNode, Done, Put
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.testkit import simulate
 
 SECTIONS = {
     **{kind: ClusterBucket(Bucket("carts", conflict=kind), state="creating") for kind in ("counter", "set", "map")},
@@ -66,6 +67,22 @@ def test_after_a_power_cut_the_survivors_are_ready_while_another_owner_is_missin
 
     assert [problems(simulation, name) for name in "ab"] == [[]] * 2
     assert view(simulation, "a").description.counters["partitions.recovering"] == 16
+
+
+def test_a_restarted_node_is_not_ready_while_it_waits_for_the_journals_of_its_peers():
+    sim = simulate(nodes=3, partitions=4, buckets={"locks": {"consistency": "linearizable"}})
+    sim.client().put("k", b"v", bucket="locks")
+    for name in NAMES:
+        sim.kill(name)
+    sim.simulation.frame_filters.append(lambda _, messages: 3_600_000 * (JournalPage in map(type, messages)))
+
+    for name in NAMES:
+        sim.start(name)
+    sim.run(500)
+
+    assert problems(sim.simulation, "a") == ["this node is waiting for contact from other members"]
+    sim.wait_until_ready()
+    assert problems(sim.simulation, "a") == []
 
 
 def test_a_node_that_has_lost_its_disk_is_not_ready_until_it_has_recovered():

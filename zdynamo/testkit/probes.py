@@ -78,6 +78,8 @@ def missing(
             yield from (f"{name} is still creating the bucket {bucket}" for bucket in sorted(awaited - active))
         elif isinstance(answer, NodeDescription):
             yield from (f"{name}: {each.notice}" for each in answer.transfers if each.kind == "copy")
+            if answer.counters.get("membership.awaits_contact"):
+                yield f"{name} is waiting for contact from other members"
             if answer.not_voting:
                 yield f"{name} cannot vote in {counted(len(answer.not_voting), 'partition')} yet"
         else:

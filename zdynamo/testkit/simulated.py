@@ -399,6 +399,8 @@ class SimulatedCluster:
             yield from (f"{name} sees {each.name} leaving" for each in records if each.status == "leaving")
             if node.node.counters.get("partitions.recovering"):
                 yield f"{name} is recovering partitions"
+            if node.node.placement and node.node.placement.view.listens:
+                yield f"{name} is waiting for contact from other members"
             if not _is_voting(node.node):
                 yield f"{name} is waiting for a layout, a bucket or the right to vote"
         yield from (violation.what for violation in all_own(self.simulation))

@@ -178,6 +178,7 @@ METRICS: dict[str, Metric] = {
         "watch_gaps_total", "Responses that made a watch compare all of its keys, except a subscription's first."
     ),
     "watch.refused": Metric("watch_refused_total", "Subscriptions refused at `limits.watches_max`."),
+    "membership.awaits_contact": Metric("awaits_contact", "1 if this node serves nothing until its peers respond."),
     "rebalance.lacks_space": Metric("rebalance_lacks_space", "1 if the disk is too full to receive partitions."),
     "rebalance.stalled": Metric("rebalance_stalled", "1 if moving partitions to or from this node makes no progress."),
     "rebalance.leave_waits": Metric("rebalance_leave_waits", "1 if leaving is blocked to preserve N replicas."),
