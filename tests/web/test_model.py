@@ -107,6 +107,8 @@ MERGES = {
     ),
     "a page of the replaced user": (changes(ANN, may_pay=True, cart=2), ROOT, ROOT),
     "a page after its logout": (changes(ANN, may_pay=True, cart=2), VISITOR, {"cart": 2}),
+    "a role after a logout that has reset it": (changes(ANN | {"role": 1}, role=2), {"role": 0}, {"role": 0}),
+    "a right after a logout that has unset it": (changes(ANN, may_pay=True), {"may_pay": False}, {"may_pay": False}),
     "a logout after a page": (changes(ANN, "user"), ANN | {"may_pay": True, "cart": 2}, {"cart": 2}),
     "the loaded user after a logout": (changes(ANN, user="ann"), VISITOR, VISITOR),
     "the loaded user after a logout by None": (changes(ANN, user="ann"), {"user": None}, {"user": None}),
@@ -211,6 +213,20 @@ def test_removing_a_field_does_not_end_a_login_that_has_not_depended_on_it():
     assert dismissal.merge(stored, history) == ADMIN | {"next": "/"}
 
 
+def test_adding_to_a_list_does_not_end_a_login_that_has_read_it():
+    stored, history = saved({"cart": []}, reads("cart"), who=1)
+
+    assert changes({"cart": []}, reads("who"), cart=["tea"]).merge(stored, history)["who"] == 1
+
+
+def test_a_content_type_has_space_for_the_inputs_of_thirty_fields():
+    names = [f"preference {number}" for number in range(30)]
+
+    history = History("f" * 64, 2**53).after_save([*names, "banner"], assigned=names, inputs=names)
+
+    assert History.decode(history.encode()) == history
+
+
 def test_a_history_forgets_the_fields_that_the_session_no_longer_has():
     granted = History().after_save(["who", "is_admin", "a"], assigned=["is_admin", "a"], inputs=["who"])
 
@@ -218,7 +234,7 @@ def test_a_history_forgets_the_fields_that_the_session_no_longer_has():
 
 
 def test_beyond_the_limit_of_a_content_type_every_field_depends_on_every_other():
-    names = [f"field {number}" for number in range(50)]
+    names = [f"field {number}" for number in range(100)]
 
     content_type = History("former", 7).after_save(names, assigned=names, inputs=names).encode()
 

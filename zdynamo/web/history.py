@@ -20,11 +20,19 @@ class History(NamedTuple):
 
     @classmethod
     def decode(cls, content_type: str) -> Self:
-        return cls(*json.loads(content_type.removeprefix(PREFIX))) if content_type.startswith(PREFIX) else cls()
+        if not content_type.startswith(PREFIX):
+            return cls()
+        former_hash, former_revision, masks = json.loads(content_type.removeprefix(PREFIX))
+        inputs = {name: [each for bit, each in enumerate(masks) if mask >> bit & 1] for name, mask in masks.items()}
+        return cls(former_hash, former_revision, inputs)
 
     def encode(self) -> str:
-        """Return a content type. Beyond its limit, every field depends on every other."""
-        content_type = PREFIX + json.dumps(self) if any(self) else ""
+        """Return a content type, with a bit for each input. Beyond its limit, every field depends on every other."""
+        if not any(self):
+            return ""
+        bits = {name: 1 << bit for bit, name in enumerate(sorted(set(self.inputs).union(*self.inputs.values())))}
+        masks = {name: sum(bits[each] for each in self.inputs.get(name, ())) for name in bits}
+        content_type = PREFIX + json.dumps([self.former_hash, self.former_revision, masks], separators=(",", ":"))
         if len(content_type) <= CONTENT_TYPE_MAX:
             return content_type
         return self._replace(inputs={EVERY_FIELD: [EVERY_FIELD]}).encode()

@@ -25,7 +25,7 @@ USER_FIELDS = (frozenset({"_auth_user_id", "_user_id"}), frozenset({"user", "use
 # If the user is a dict, a change of the first of these keys is a login. A change of a token or a time keeps the user.
 # Any other change may replace the user, for example with that of another tenant.
 ID_KEYS = ("id", "sub", "pk", "uid", "user_id", "username", "email", "name")
-TOKEN_OR_TIME = re.compile(r"token|nonce|time|seen|expir|_at$|^(exp|iat)$", re.IGNORECASE)
+TOKEN_OR_TIME = re.compile(r"token|nonce|time|seen|expir|^last_|_at$|^(exp|iat)$", re.IGNORECASE)
 OTHER_FIELDS = {"_csrftoken", "_messages", "csrf_token", "_flashes"}  # Django and Flask keep no user in these.
 # These stand for fields that a page cannot name, because it has not loaded them.
 CLEARED = object()  # Among the touched names: the page has removed every field.
@@ -262,7 +262,8 @@ class Changes:
         elif contested:  # The page logs out. A field or value that it has never seen may be a right of that user.
             stored = self._revert(stored, self._missed(stored))
         elif (fields & _present(self._data) & differing) - written:  # Another page has replaced or removed the user.
-            written = set() if their_user else written & stored.keys()
+            untouched = _present(stored) - self._format.changed_names(self._loaded, stored)
+            written = set() if their_user else written - (_present(self._data) - untouched)
         kept = {name: value for name, value in stored.items() if name not in written}
         return kept | {name: value for name, value in self._data.items() if name in written}
 
@@ -285,7 +286,8 @@ class Changes:
         missed = self._missed(stored)
         if not (removed & theirs or history.depends(missed, on=removed)):  # The page is no logout.
             added = missed - _present(self._loaded)
-            missed = added if history.depends(added, on=written & self._changed & kept - theirs) else set()
+            replaced = {name for name in written & self._changed & kept if not isinstance(stored[name], list)}
+            missed = added if history.depends(added, on=replaced - theirs) else set()
         if not (missed or SWEPT in written):
             return stored
         unseen = self._format.changed_names(self._data, stored) - self._loaded.keys() - self._ignored | missed
