@@ -1,5 +1,6 @@
 """Owners with a lost, truncated or stale disk recover their records without resurrecting reaped keys."""
 
+from itertools import groupby
 from random import Random
 
 import pytest
@@ -289,7 +290,8 @@ def test_a_stale_disk_restored_twice_is_detected_twice() -> None:
         simulation.run(1_000)
         all_settled(simulation)
 
-    assert logged(simulation, "c").count("partitions.recovering") == 2
+    events = [name for name, _ in groupby(logged(simulation, "c"))]  # Marks and generations can both prove one copy.
+    assert events == ["partitions.recovering", "partitions.settled"] * 2
 
 
 def test_the_detection_of_a_stale_disk_survives_an_immediate_crash() -> None:
