@@ -32,7 +32,12 @@ def has_seen(context: bytes, current: Found | Absent, explained: Explained, stor
     # A value that the read does not show may be the late duplicate of an older write, which a receipt hides.
     shown = {value.written_ms for value in current.siblings}
     is_complete = shown <= {each.time for each in versions}
-    return is_complete and not any(each.tombstone or each.time in shown for each in unknown)
+    # Such a duplicate can have the time of its successor, so the time alone does not prove that the read shows it.
+    hidden = {each.request for replica in explained.replicas for each in replica.siblings if each.is_hidden}
+    known_times = {each.time for each in versions if each.request in known - hidden}
+    candidates = [each for each in unknown if not (each.request in hidden and each.time in known_times)]
+    is_new = any(each.tombstone for each in unknown) or any(each.time in shown for each in candidates)
+    return is_complete and not is_new
 
 
 def _record_of(replica: ReplicaState) -> Record:

@@ -10,7 +10,7 @@ from zdynamo.core.events import Effect, Send
 from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.lifetimes import as_read
-from zdynamo.core.records.record import Record, Sibling, digest_of
+from zdynamo.core.records.record import Record, Sibling, current, digest_of
 from zdynamo.core.records.register import register_in
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingState
@@ -102,7 +102,7 @@ class Explanations(Service):
             digest=digest_of(copy.encoded),
             clock=record.clock.entries,
             cloud=record.clock.cloud,
-            siblings=_register_state(record) or tuple(map(_sibling_state, as_read(record).siblings)),
+            siblings=_register_state(record) or _sibling_states(record),
             waits=self._pending_reason(key) if partition.owned and dead else "",
             hint=",".join(self._replica.hints.targets_of(key)),
         )
@@ -130,7 +130,12 @@ def _register_state(record: Record) -> tuple[SiblingState, ...]:
     return (state,)
 
 
-def _sibling_state(sibling: Sibling) -> SiblingState:
+def _sibling_states(record: Record) -> tuple[SiblingState, ...]:
+    shown = {sibling.dot for sibling in current(record)}
+    return tuple(_sibling_state(each, is_hidden=each.dot not in shown) for each in as_read(record).siblings)
+
+
+def _sibling_state(sibling: Sibling, *, is_hidden: bool) -> SiblingState:
     return SiblingState(
         sibling.dot,
         wall_ms_of(sibling.time),
@@ -139,4 +144,5 @@ def _sibling_state(sibling: Sibling) -> SiblingState:
         sibling.content_type,
         len(sibling.value),
         sibling.request,
+        is_hidden=is_hidden,
     )
