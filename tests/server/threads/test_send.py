@@ -233,7 +233,8 @@ def test_a_frame_that_waited_too_long_for_a_connection_is_never_delivered(kind: 
             now_ms += send.HELD_MS_MAX // 2
 
         with peer(context, address) as b:
-            sender.turn()  # Waits for the connection.
+            while sender._connections[b"b"].held:  # Each turn waits for one event of the connection.
+                sender.turn()
             first = b.recv_multipart()[1]
 
         orders.send(b"")
