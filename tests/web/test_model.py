@@ -188,7 +188,7 @@ def saved(loaded, *steps, **assigned):
     for step in steps:
         step(page)
     page.update(assigned)
-    return page._data(), History.decode(FORMAT.record(page, page._data(), History()).encode())
+    return page._data(), FORMAT.record(page, page._data(), History())
 
 
 @pytest.mark.parametrize("name", READS)
@@ -219,28 +219,26 @@ def test_adding_to_a_list_does_not_end_a_login_that_has_read_it():
     assert changes({"cart": []}, reads("who"), cart=["tea"]).merge(stored, history)["who"] == 1
 
 
-def test_a_content_type_has_space_for_the_inputs_of_thirty_fields():
-    names = [f"preference {number}" for number in range(30)]
+@pytest.mark.parametrize(("count", "is_exact"), [(30, True), (100, False)])
+def test_beyond_the_limit_of_a_content_type_every_field_depends_on_every_other(count, is_exact):
+    names = [f"preference {number}" for number in range(count)]
+    former = "f" * 64, 2**53
 
-    history = History("f" * 64, 2**53).after_save([*names, "banner"], assigned=names, inputs=names)
+    history = History().after_move(former).after_save([*names, "banner"], assigned=names, read=names)
 
-    assert History.decode(history.encode()) == history
+    assert len(history.content_type) <= CONTENT_TYPE_MAX
+    assert history.former == former
+    assert history.depends(["preference 3"], on=["preference 4"])
+    assert history.depends(["preference 3"], on=["banner"]) != is_exact
 
 
 def test_a_history_forgets_the_fields_that_the_session_no_longer_has():
-    granted = History().after_save(["who", "is_admin", "a"], assigned=["is_admin", "a"], inputs=["who"])
+    granted = History().after_save(["who", "is_admin", "a"], assigned=["is_admin", "a"], read=["who"])
 
-    assert granted.after_save(["a"], assigned=[], inputs=[]).inputs == {"a": []}
+    later = granted.after_save(["a", "b"], assigned=["b"], read=["a"])
 
-
-def test_beyond_the_limit_of_a_content_type_every_field_depends_on_every_other():
-    names = [f"field {number}" for number in range(100)]
-
-    content_type = History("former", 7).after_save(names, assigned=names, inputs=names).encode()
-
-    assert len(content_type) <= CONTENT_TYPE_MAX
-    assert History.decode(content_type)[:2] == ("former", 7)
-    assert History.decode(content_type).depends(["field 3"], on=["field 4"])
+    assert granted.depends(["a"], on=["who"])
+    assert not later.depends(["a", "is_admin"], on=["who"])
 
 
 def test_a_change_in_place_depends_on_every_read():

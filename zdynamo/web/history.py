@@ -1,54 +1,65 @@
 """The facts about a session's saves that an overlapping page needs. They are stored as the value's content type.
 
-The value itself is the output of the site's serializer, which other programs may read.
+The value itself is the output of the site's serializer, which other programs may read. The history has two parts:
+
+- The session that the latest change of the ID replaces, and its revision.
+- The *inputs* of each field: the fields that pages have read before they assigned it.
 """
 
 import json
 from collections.abc import Collection
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple
 
 from zdynamo.protocol.linearizable import CONTENT_TYPE_MAX
 
 PREFIX = "application/x-session; "
 EVERY_FIELD = ""
 
+Former = tuple[str, int]  # The hash of an ID, and a revision.
+Inputs = dict[str, set[str]]
+
 
 class History(NamedTuple):
-    former_hash: str = ""  # The session that the latest change of the ID replaces,
-    former_revision: int = 0  # and its revision.
-    inputs: dict[str, list[str]] = {}  # For each field, those that pages have read before they assigned it.
+    """Most pages only pass the content type on, so it is decoded on demand."""
 
-    @classmethod
-    def decode(cls, content_type: str) -> Self:
-        if not content_type.startswith(PREFIX):
-            return cls()
-        former_hash, former_revision, masks = json.loads(content_type.removeprefix(PREFIX))
-        inputs = {name: [each for bit, each in enumerate(masks) if mask >> bit & 1] for name, mask in masks.items()}
-        return cls(former_hash, former_revision, inputs)
+    content_type: str = ""
 
-    def encode(self) -> str:
-        """Return a content type, with a bit for each input. Beyond its limit, every field depends on every other."""
-        if not any(self):
-            return ""
-        bits = {name: 1 << bit for bit, name in enumerate(sorted(set(self.inputs).union(*self.inputs.values())))}
-        masks = {name: sum(bits[each] for each in self.inputs.get(name, ())) for name in bits}
-        content_type = PREFIX + json.dumps([self.former_hash, self.former_revision, masks], separators=(",", ":"))
-        if len(content_type) <= CONTENT_TYPE_MAX:
-            return content_type
-        return self._replace(inputs={EVERY_FIELD: [EVERY_FIELD]}).encode()
+    @property
+    def former(self) -> Former:
+        return self._decode()[0]
 
-    def after_move(self, former_hash: str, former_revision: int) -> Self:
-        return self._replace(former_hash=former_hash, former_revision=former_revision)
+    def after_move(self, former: Former) -> "History":
+        return _encode(former, self._decode()[1])
 
-    def after_save(self, fields: Collection[Any], assigned: Collection[Any], inputs: Collection[Any]) -> Self:
-        """Return the history after a page has read `inputs`, assigned some fields, and left a session with `fields`."""
+    def after_save(self, fields: Collection[Any], assigned: Collection[Any], read: Collection[Any]) -> "History":
+        """Return the history after a page has read and assigned some fields, and left a session with `fields`."""
+        if not read:
+            return self
+        former, inputs = self._decode()
         present = {EVERY_FIELD, *map(str, fields)}
-        names = {name: set(read) for name, read in self.inputs.items()}
-        for name in assigned if inputs else ():
-            names.setdefault(str(name), set()).update(map(str, inputs))
-        return self._replace(inputs={name: sorted(read & present) for name, read in names.items() if name in present})
+        for name in assigned:
+            inputs.setdefault(str(name), set()).update(map(str, read))
+        return _encode(former, {name: each & present for name, each in inputs.items() if name in present})
 
     def depends(self, names: Collection[Any], on: Collection[Any]) -> bool:
         """Return True if one of the named fields may depend on one of the others."""
-        read = {each for name in (EVERY_FIELD, *names) for each in self.inputs.get(str(name), ())}
+        inputs = self._decode()[1]
+        read = {each for name in (EVERY_FIELD, *names) for each in inputs.get(str(name), ())}
         return bool(names and on and read & {EVERY_FIELD, *map(str, on)})
+
+    def _decode(self) -> tuple[Former, Inputs]:
+        if not self.content_type.startswith(PREFIX):
+            return ("", 0), {}
+        former_hash, revision, masks = json.loads(self.content_type.removeprefix(PREFIX))
+        inputs = {name: {each for bit, each in enumerate(masks) if mask >> bit & 1} for name, mask in masks.items()}
+        return (former_hash, revision), inputs
+
+
+def _encode(former: Former, inputs: Inputs) -> History:
+    """Use a bit for each input. Beyond the limit of a content type, every field depends on every other."""
+    bits = {name: 1 << bit for bit, name in enumerate(sorted(set(inputs).union(*inputs.values())))}
+    masks = {name: sum(bits[each] for each in inputs.get(name, ())) for name in bits}
+    content_type = PREFIX + json.dumps([*former, masks], separators=(",", ":"))
+    if len(content_type) > CONTENT_TYPE_MAX:
+        return _encode(former, {EVERY_FIELD: {EVERY_FIELD}})
+    return History(content_type)

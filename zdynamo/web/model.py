@@ -145,7 +145,7 @@ class Format(NamedTuple):
     def record(self, page: Page, saved: Data, history: History) -> History:
         """Return the history after a page's save. If a known field names the user, no rule needs the page's reads."""
         if any(saved.get(name) for group in self.user_fields for name in group):
-            return history._replace(inputs={})
+            return history
         # A change in place is not recorded, so any read may have preceded it.
         read = page._read & saved.keys() - {self.expiry_field}
         mutable = {name for name in read if not isinstance(saved[name], str | bytes | int | float | None)}
