@@ -123,7 +123,7 @@ class Status(Service):
     def statistics(self) -> dict[str, int]:
         rate = self._throttle.transfers.rate(self._step.now_ms)
         return self._pending.statistics() | {
-            "membership.awaits_contact": int(self._placement.view.listens),
+            "membership.awaits_contact": int(self._placement.view.listens and len(self._placement.members) > 1),
             "reads.with_siblings": self.requests.siblings,
             "throttle.bytes_per_s": rate,
             "store.slow": int(self._store.syncs.slow_ms > 0),
