@@ -4,6 +4,7 @@ import os
 import signal
 import threading
 import time
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from subprocess import Popen
@@ -19,7 +20,7 @@ class Throttle:
     def __init__(self, processes: Sequence[Popen[bytes]], share: float) -> None:
         self.is_paused = False
         self.has_ended = False
-        self._processes = processes
+        self._processes = deque(processes)
         self._share = share
 
     def run(self) -> None:
@@ -34,6 +35,7 @@ class Throttle:
                 time.sleep(earned_s)
                 self._signal(signal.SIGSTOP)
                 earned_s -= time.monotonic() - began_s
+                self._processes.rotate()  # The process that is signalled first gets the least CPU time.
             time.sleep(max(0.0, began_s + PERIOD_SECONDS - time.monotonic()))
         self._signal(signal.SIGCONT)
 
