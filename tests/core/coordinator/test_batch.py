@@ -207,6 +207,24 @@ def test_a_request_split_from_a_slow_batch_still_accepts_its_response(late: str)
     assert (set(response_types(ended).values()) == {Done}) is (late == "agrees")
 
 
+@pytest.mark.parametrize(("requests", "kind"), [(puts, StoreReplicas), (gets, FetchReplicas)])
+def test_a_batch_stays_whole_until_it_is_later_than_its_replicas_have_been(requests, kind) -> None:
+    node = LoneNode(limits=NodeLimits(replica_timeout_ms=TIMEOUT_MS))
+    earlier = grouped(node.submit(*puts(b"one", b"two")))
+    node.monotonic_ms += 2 * TIMEOUT_MS
+    for peer in "bc":
+        node.receive(peer, ReplicasAgreed(earlier.request))
+    grouped(node.submit(*requests(b"three", b"four")), kind)
+
+    operations = []
+    for _ in range(4):
+        node.monotonic_ms += TIMEOUT_MS
+        node.step(Tick())
+        operations.append(node.busy["operations"])
+
+    assert operations == [1, 1, 1, 3]  # At twice the earlier latency, each request continues alone.
+
+
 def test_a_peer_lost_after_the_response_gets_hints_for_the_whole_batch() -> None:
     node = LoneNode()
     request = grouped(node.submit(*puts(b"one", b"two"))).request
