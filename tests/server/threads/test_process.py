@@ -3,7 +3,7 @@
 import threading
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import closing, contextmanager
 from random import Random
 
 import pytest
@@ -18,14 +18,15 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import ClientAnswer, Done, Found, Get, KeysListed, SiblingValue
 from zdynamo.protocol.codec import FRAME_BYTES_MAX, cut
-from zdynamo.server.clock import now
+from zdynamo.server.clock import Clock, now
 from zdynamo.server.log import Log
 from zdynamo.server.net.sockets import external_socket
 from zdynamo.server.storage.memory import MemoryStore
 from zdynamo.server.storage.rocksdb import RocksStore
 from zdynamo.server.threads import router
 from zdynamo.server.threads.channels import CAPACITY, Channels, offer
-from zdynamo.server.threads.process import END, REQUESTS_MAX, STOP, Processor
+from zdynamo.server.threads.process import END, STOP, Processor
+from zdynamo.server.threads.turn_limit import REQUESTS_MAX, REQUESTS_MIN
 
 ANSWERS = [
     lambda size: Found(bytes(16), b"", (SiblingValue("", bytes(size), 0), SiblingValue("", b"", 0))),
@@ -92,6 +93,75 @@ def test_a_turn_handles_a_bounded_number_of_requests() -> None:
 
     assert answered == frames * REQUESTS_MAX
     assert max(node.requests_by_turn.values()) == REQUESTS_MAX
+
+
+class SlowNode(RequestCountingNode, Clock):
+    """A node that is also its thread's clock, which advances by `request_ms` for each request."""
+
+    time_ms = 0
+    request_ms = 0
+
+    def step(self, event, now):
+        if isinstance(event, FromClients):
+            self.time_ms += self.request_ms * sum(len(requests) for _, requests in event.requests)
+        return super().step(event, now)
+
+    def now(self):
+        return Now(self.time_ms, self.time_ms)
+
+    def now_ms(self):
+        return self.time_ms
+
+    def now_ns(self):
+        return self.time_ms * 10**6
+
+
+@contextmanager
+def slow_node():
+    """Yield a `SlowNode`, its event loop, and a function that sends it frames of one get each."""
+    with leak_checked_context() as context:
+        channels, node, clients = Channels(context, "a"), SlowNode(), external_socket(context, zmq.ROUTER)
+        clients.bind("inproc://clients")
+        sources = [channels.source(name) for name in ("drained", "outbox", "news")]
+        process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"), clock=node)
+        client = external_socket(context, zmq.DEALER)
+        client.connect("inproc://clients")
+
+        def send(frames, deadline_ms):
+            for _ in range(frames):
+                client.send(codec.encode([Get(bytes(16), "", deadline_ms, "default", b"key")]))
+
+        yield node, process, send
+        offer(channels.sink("commands"), [END])
+        process.run()
+        for socket in (*sources, client):
+            socket.close(0)
+        channels.close()
+
+
+@pytest.mark.parametrize(("request_ms", "expected"), [(0, [64, 128, 256]), (1, [64, 100, 100]), (5, [64, 64, 64])])
+def test_a_turn_reads_as_much_of_a_backlog_as_takes_a_tenth_of_a_second(request_ms, expected):
+    with slow_node() as (node, process, send):
+        node.request_ms = request_ms
+        send(450, deadline_ms=60_000)
+
+        for _ in expected:
+            node.time_ms += 1
+            process.run_once()
+
+        assert list(node.requests_by_turn.values()) == expected
+
+
+@pytest.mark.parametrize(("paused_ms", "late"), [(2_400, 0), (2_600, 10)])
+def test_after_a_pause_a_queued_request_is_refused_if_it_may_have_waited_for_half_of_its_deadline(paused_ms, late):
+    with slow_node() as (node, process, send):
+        send(REQUESTS_MIN + 10, deadline_ms=5_000)
+        node.time_ms += paused_ms
+
+        for _ in range(2):
+            process.run_once()
+
+        assert node.counters["requests.late"] == late
 
 
 def test_a_request_is_read_after_a_turn_that_empties_the_queues_and_sends_nothing() -> None:

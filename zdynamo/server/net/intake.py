@@ -9,12 +9,16 @@ from collections.abc import Iterator
 
 import zmq
 
+from zdynamo.protocol import codec
+from zdynamo.protocol.client import DescribeNode
 from zdynamo.server.threads.channels import BATCH_BYTES_MAX, Socket, frames_of
 
 CONNECTION_BYTES_MAX = 288 * 2**20  # Above the 256 MiB that a client has in flight. Further messages are dropped.
 TOTAL_BYTES_MAX = 512 * 2**20  # Beyond this, only a connection with an empty queue may add a message.
 MESSAGE_BYTES = 512  # Approximate memory overhead of a queued message.
 DRAINED_MAX = 16_384  # Messages moved in one turn.
+# The start of a frame that has only a ping. It passes the queue, or a busy node would seem to have stalled.
+PING = codec.encode([DescribeNode(b"", "")])[:3]
 
 
 class Intake:
@@ -46,7 +50,8 @@ class Intake:
                 continue
             if not queued:
                 self._addresses[connection] = address_of(frames[-1])
-            self.queues.setdefault(connection, deque()).append((parts, size, arrived_at_ms))
+            queue = self.queues.setdefault(connection, deque())
+            queue.insert(0 if parts[-1].startswith(PING) else len(queue), (parts, size, arrived_at_ms))
             self._bytes[connection] += size
             self._total_bytes += size
         return dropped
