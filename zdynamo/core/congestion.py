@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Hashable, Iterable
 
+from zdynamo.protocol.client import WRITE_WAIT_MS_MAX
 from zdynamo.protocol.cluster import NodeId
 
 SMALL_BYTES = 4 * 2**10  # Smaller records are not budgeted: the limit on requests per turn bounds them.
@@ -9,6 +10,8 @@ LARGE_BYTES = 64 * 2**10  # Only larger records are refused because of the respo
 CONNECTION_BYTES_MAX = 16 * 2**20  # Responses for one client or peer. The last admitted record may exceed it.
 RETRY_READ_MS = 20  # Time after which a client retries a read that exceeded a budget.
 DELAY_KEPT_MS = 5_000  # A transfer delay applies for this long plus twice its own length.
+OVERLOADED_MS = 100  # A node is overloaded if its input waits this long for the next turn.
+OVERLOAD_KEPT_MS = 500
 
 
 class TransferDelays:
@@ -76,3 +79,16 @@ class Congestion:
         self.clients = ResponseBudget()
         self.peers = ResponseBudget()
         self.paused_at_ms = -1  # The last turn whose input may have waited through a pause of this node.
+        self._overloaded_at_ms = 0
+        self._waited_ms = 0
+
+    def on_long_wait(self, waited_ms: int, now_ms: int) -> None:
+        """Record a turn whose input has waited for at least `OVERLOADED_MS`."""
+        self._overloaded_at_ms = now_ms
+        self._waited_ms = min(waited_ms, OVERLOAD_KEPT_MS)
+        if waited_ms >= WRITE_WAIT_MS_MAX:
+            self.paused_at_ms = now_ms
+
+    def overload_ms(self, now_ms: int) -> int:
+        """Return how long a peer that is as overloaded as this node can take to respond: two turns, or else 0."""
+        return 2 * self._waited_ms if now_ms - self._overloaded_at_ms < OVERLOAD_KEPT_MS else 0

@@ -9,6 +9,7 @@ from collections import defaultdict
 
 from msgspec import Struct, field
 
+from zdynamo.core.congestion import OVERLOADED_MS
 from zdynamo.core.durability.held_effects import HeldEffects
 from zdynamo.core.events import (
     Effect,
@@ -29,7 +30,7 @@ from zdynamo.core.node import Node
 from zdynamo.core.peers.handshake import is_data_frame
 from zdynamo.core.prefetch import KeysToRead
 from zdynamo.core.store import DiskSpace
-from zdynamo.protocol.client import WRITE_WAIT_MS_MAX, ClientAnswer, ClientRequest
+from zdynamo.protocol.client import ClientAnswer, ClientRequest
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.peer import Frame, PeerMessage
@@ -82,8 +83,8 @@ class Turn:
         if self._checkpoints.is_due:
             self._checkpoints.create_and_pause()
         step, effects = self._node.step, self._effects
-        if incoming.waited_ms >= WRITE_WAIT_MS_MAX:
-            self._node.congestion.paused_at_ms = now.monotonic_ms
+        if incoming.waited_ms >= OVERLOADED_MS:
+            self._node.congestion.on_long_wait(incoming.waited_ms, now.monotonic_ms)
         if incoming.view is not None:
             effects += step(ViewChanged(incoming.view), now)
         for message in incoming.from_router:
