@@ -70,6 +70,28 @@ def test_a_waiting_call_has_a_last_attempt_shortly_before_its_deadline():
     assert type(put.exception()) is type(scout.exception()) is QuorumNotMet
 
 
+def test_the_calls_of_a_stalled_cluster_are_repeated_only_at_their_first_owners():
+    sim = simulate(nodes=3, partitions=8, buckets={"exact": {"consistency": "linearizable"}})
+    client = sim.client(deadline_ms=20_000)
+    client.put("warm", 1, bucket="exact")
+    for name in sim.names:
+        sim.pause(name)
+    puts = [client.submit_put(key, 1, bucket="exact") for key in KEYS[:20]]
+    sim.run(3_000)
+    repeated = []
+    client._virtual_driver.on_send = lambda host, node, request: repeated.append((getattr(request, "key", ""), node))
+
+    for fault in (sim.kill, sim.start):
+        for name in sim.names:
+            fault(name)
+            sim.run(20)
+    sim.run(5_000)
+
+    first_owners = {key.encode(): sim.owners(key, bucket="exact")[0] for key in KEYS}
+    assert [each.exception() for each in puts] == [None] * len(puts)
+    assert len({key for key, node in repeated if key and node != first_owners[key]}) == 1  # The scout.
+
+
 def test_an_update_writes_through_the_bridge_that_served_its_read():
     sim = simulate(nodes=4, partitions=4)
     client = sim.client()

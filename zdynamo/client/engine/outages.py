@@ -5,6 +5,8 @@ bucket. If the scout ends without success, the newest waiting call takes its pla
 
 The scout's key may fail for a reason of its own, so each waiting call also has a last attempt before its deadline.
 A call that is unavailable throughout thus costs about two attempts, and one that outlasts the outage still succeeds.
+
+If several nodes have stalled, a linearizable call resumes at its first owner. The others would only forward it there.
 """
 
 from typing import Any
@@ -15,6 +17,8 @@ from zdynamo.client.engine.calls import Call, OutageKey
 from zdynamo.client.engine.failover import safe_retry_at_ms
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
+from zdynamo.protocol.client import Refused
+from zdynamo.protocol.refusals import RefusalCause
 
 
 class Outage(Struct):
@@ -58,9 +62,12 @@ class Outages:
         _, owners = key = self._key_of(call)
         if outage := self.current.pop(key, None):
             outage.scout.outage = None
+            have_stalled = len({each.tried[-1] for each in outage.waiting if _has_met_stall(each)}) > 1
             for other, at_ms in outage.waiting.items():
                 other.outage = None
                 other.bridge = "" if link in owners else link.address
+                if have_stalled and other.policy.is_linearizable:
+                    other.tried = []
                 self._resume(other, at_ms)
 
     def leave(self, call: Call[Any]) -> None:
@@ -83,3 +90,9 @@ class Outages:
     def _resume(self, call: Call[Any], at_ms: int) -> None:
         if call.state == "delayed":
             self._timers.wake(call, min(at_ms, safe_retry_at_ms(call)))
+
+
+def _has_met_stall(call: Call[Any]) -> bool:
+    """Return True if a waiting call has lost its connection without a response, or was refused as late."""
+    last = call.last
+    return bool(call.tried) and (last is None or (type(last) is Refused and last.cause is RefusalCause.LATE))
