@@ -9,6 +9,8 @@ minimum rate has another cause and becomes the new baseline. Pages shrink with t
 behind each.
 """
 
+from collections import defaultdict
+
 RECORD_BYTES = 512  # Fixed cost of a record, in addition to its size.
 SCAN_DISCOUNT = 8  # Inspecting this many records costs as much as moving one.
 SEND_DISCOUNT = 4  # Sending this many records in a transfer costs as much as receiving and merging one.
@@ -38,7 +40,7 @@ class Throttle:
         self.bytes_per_s = self.rate_max
         self.transfers = Account(self, floor=TRANSFER_FLOOR)  # Shared by the stages of recovery and rebalancing.
         self._baseline_ms: float | None = None  # The baseline p99 latency.
-        self._latencies = [0] * (LATENCY_MS_MAX + 1)  # This interval's latency histogram, indexed by milliseconds.
+        self._latencies = defaultdict[int, int](int)  # This interval's responses, by their latency in milliseconds.
         self._began_ms = 0  # Start of this interval.
         self._evaluate_at_ms = 0
         self._debts: dict[Account, float] = {}  # The bytes that are spent but not paid yet.
@@ -86,7 +88,7 @@ class Throttle:
 
     def _evaluate(self, now_ms: int) -> None:
         """End the interval and adjust the rate, if there are enough responses or `INTERVAL_MS_MAX` has passed."""
-        responses = sum(self._latencies)
+        responses = sum(self._latencies.values())
         if responses < RESPONSES_MIN and now_ms < self._began_ms + INTERVAL_MS_MAX:
             self._evaluate_at_ms = min(now_ms + INTERVAL_MS, self._began_ms + INTERVAL_MS_MAX)
             return
@@ -95,15 +97,14 @@ class Throttle:
             self.bytes_per_s = self.rate_max
         else:
             self._adapt(_p99(self._latencies, responses), was_active=self._worked or self._worked_before)
-        self._latencies = [0] * len(self._latencies)
+        self._latencies.clear()
         self._worked_before, self._worked = self._worked, False
         self._began_ms, self._evaluate_at_ms = now_ms, now_ms + INTERVAL_MS
 
     def _concurrency(self, now_ms: int) -> float:
         """Return the average number of concurrent requests in this interval (Little's law)."""
-        return sum(latency_ms * count for latency_ms, count in enumerate(self._latencies)) / max(
-            1, now_ms - self._began_ms
-        )
+        total_ms = sum(latency_ms * count for latency_ms, count in self._latencies.items())
+        return total_ms / max(1, now_ms - self._began_ms)
 
     def _adapt(self, p99_ms: int, *, was_active: bool) -> None:
         """Update the baseline and the rate. `was_active` means that background work may have affected `p99_ms`."""
@@ -155,10 +156,10 @@ class Account:
         return bytes_max * self.rate(now_ms) // int(self._throttle.rate_max)
 
 
-def _p99(counts: list[int], total: int) -> int:
-    """Return the 99th percentile of a histogram of `total` samples, whose indexes are the values."""
+def _p99(counts: dict[int, int], total: int) -> int:
+    """Return the 99th percentile of a histogram of `total` samples, whose keys are the values."""
     above = total // 100  # Number of samples that may exceed the result.
-    for value in range(len(counts) - 1, -1, -1):
+    for value in sorted(counts, reverse=True):
         above -= counts[value]
         if above < 0:
             return value
