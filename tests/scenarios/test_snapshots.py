@@ -9,7 +9,7 @@ from support.scenarios import request_id, values
 
 from zdynamo.core.events import FromPeer
 from zdynamo.core.peers.handshake import HELLO_INTERVAL_MS
-from zdynamo.core.replica import journal, marks
+from zdynamo.core.replica import journal, marks, tombstones
 from zdynamo.core.settings import MembershipTiming
 from zdynamo.errors import ZdynamoError
 from zdynamo.protocol.client import Get, Put
@@ -296,6 +296,19 @@ def test_the_journal_is_deleted_after_the_writes_and_does_not_grow_while_a_peer_
 
     assert during > 0 and later == kept
     assert journal_rows(sim, "b") == 0
+
+
+@pytest.mark.parametrize("key_bytes", [10, 100, 900])
+def test_a_commit_rewrites_little_of_the_journal_and_lists_no_metadata(key_bytes):
+    sim = durable_cluster()
+    store = sim.simulation.disks["b"].store
+    rows = []
+    for number in range(30):
+        sim.client().put(f"{number:0{key_bytes}}", 1, ttl_ms=60_000)
+        rows.append(store.get(marks.KEY))
+
+    assert max(map(len, rows)) < 800
+    assert not any(tombstones.EXPIRING in row for row in rows)
 
 
 def test_a_full_journal_keeps_the_segments_that_await_a_failed_peer(monkeypatch):

@@ -78,8 +78,8 @@ class Store(Protocol):
         ...
 
     @property
-    def staged_keys(self) -> Iterable[bytes]:
-        """The keys that the next commit writes or deletes."""
+    def staged_record_keys(self) -> Iterable[bytes]:
+        """The storage keys that the next commit writes or deletes, without the keys of metadata."""
         ...
 
     def get(self, key: bytes) -> bytes | None: ...

@@ -21,7 +21,7 @@ from zdynamo.core.store import OWN_KEYS, Store
 from zdynamo.protocol.cluster import NodeId
 
 KEY = OWN_KEYS + b"journal"  # Followed by the number of the segment.
-SEGMENT_KEYS = 32  # The open segment is rewritten in each commit, so it is closed at this size.
+SEGMENT_BYTES = 512  # The open segment is rewritten in each commit, so it is closed once its keys have this size.
 SEGMENTS_MAX = 4_096  # Beyond this, the middle segment is dropped. The oldest await a failed peer.
 
 Heard = Mapping[NodeId, tuple[int, int]]  # The generation and the last fsynced mark of each peer.
@@ -46,12 +46,12 @@ class Journal:
         unknown = {(peer, generation): mark + 1 for peer, (generation, mark) in heard.items()}
         self._segments = [Segment(row, unknown, 0) for row, _ in store.scan(KEY, KEY + b"\xff")]
         self._number = int.from_bytes(self._segments[-1].row.removeprefix(KEY)) if self._segments else 0
-        if self._has_open_records():
+        if open_keys:
             self.awaited = unknown
 
     def close_segment(self, request: int) -> None:
         """Stage the open segment as a separate row. `request` is the number of this node's latest request."""
-        if self._has_open_records():
+        if self._open_keys:
             self._number += 1
             row = KEY + self._number.to_bytes(8)
             self._store.put(row, msgpack.encode(self._open_keys))
@@ -86,16 +86,13 @@ class Journal:
         for segment in self._segments:
             if is_owed(segment.awaited):
                 keys.update(msgpack.decode(self._store.get(segment.row) or b"", type=list[bytes]))
-        return {key for key in keys if key < OWN_KEYS}
+        return keys
 
     def release(self, peer: NodeId, generation: int) -> None:
         """Stop awaiting the processes of a peer from before `generation`, which has fsynced their keys."""
         for awaited in self._all_awaited():
             for process in [(node, each) for node, each in awaited if node == peer and each < generation]:
                 del awaited[process]
-
-    def _has_open_records(self) -> bool:
-        return min(self._open_keys, default=OWN_KEYS) < OWN_KEYS
 
     def _all_awaited(self) -> list[Awaited]:
         return [self.awaited, *(segment.awaited for segment in self._segments)]

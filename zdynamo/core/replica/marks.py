@@ -22,7 +22,7 @@ from msgspec.msgpack import encode
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect
 from zdynamo.core.pending import Pending
-from zdynamo.core.replica.journal import SEGMENT_KEYS, Journal
+from zdynamo.core.replica.journal import SEGMENT_BYTES, Journal
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.core.store import OWN_KEYS, Store, load_state
@@ -158,8 +158,8 @@ class Marks(Component):
         mark = saved.own[self._generation] = syncs.staged_mark = syncs.staged_mark + 1
         if syncs.requested > syncs.started:
             self.written = mark
-            saved.open_keys += store.staged_keys
-            if len(saved.open_keys) >= SEGMENT_KEYS:
+            saved.open_keys += store.staged_record_keys
+            if sum(map(len, saved.open_keys)) >= SEGMENT_BYTES:
                 self.journal.close_segment(self._pending.last_number)
         if syncs.now_ms >= self.due_ms:
             self._paused_at_ms = syncs.now_ms + FINAL_MS
@@ -180,7 +180,7 @@ class Marks(Component):
     def advance(self) -> list[Effect]:
         """Stage a mark after the last writes, if the node is a member and its disk has space."""
         if self._generation and self._store.disk_space != "none":
-            self._saved.open_keys += self._store.staged_keys  # The open segment may await peers for these.
+            self._saved.open_keys += self._store.staged_record_keys  # The open segment may await peers for these.
             self.journal.close_segment(self._pending.last_number)
             self._prune()
             self._skip()

@@ -50,8 +50,8 @@ class StagingStore(ABC):
         return bool(self._staged)
 
     @property
-    def staged_keys(self) -> Iterable[bytes]:
-        return self._staged
+    def staged_record_keys(self) -> Iterable[bytes]:
+        return filter(OWN_KEYS.__gt__, self._staged)
 
     def prefetch(self, keys: Iterable[bytes]) -> None:  # noqa: B027 (only an engine with a disk overrides it)
         """Ignore the announcement."""
