@@ -261,6 +261,21 @@ def test_flask_leaves_the_cookie_if_it_regenerates_an_empty_session(cluster):
     assert site.page(None, site.regenerate_id) == (200, None, [])
 
 
+@pytest.mark.parametrize("view", [lambda: "", lambda: str(flask.session["user"])], ids=["unread", "read"])
+def test_flask_keeps_a_response_with_a_renewed_cookie_from_shared_caches(cluster, view):
+    site = FlaskSite(cluster)
+    cookie = site.write(user=7).cookie
+    app = flask.Flask(__name__)
+    app.config["PERMANENT_SESSION_LIFETIME"] = 2 * LIFETIME_S
+    app.session_interface = SessionInterface(app, **site.options)
+    app.add_url_rule("/", view_func=view)
+
+    response = app.test_client(use_cookies=False).get("/", headers={"Cookie": f"session={cookie}"})
+
+    assert cookie in response.headers["Set-Cookie"]
+    assert response.headers.getlist("Vary") == ["Cookie"]
+
+
 def test_flask_follows_its_settings_and_reads_either_format(cluster, db):
     site = FlaskSite(cluster)
     site.config = {"SESSION_SERIALIZATION_FORMAT": "json", "SESSION_PERMANENT": False, "SESSION_ID_LENGTH": 48}

@@ -82,7 +82,7 @@ class SessionInterface(ServerSideSessionInterface):
         """Save the session, unless its load or save has failed. Flask also calls this for the resulting error page."""
         if session is None or session._has_failed:
             return
-        if session.accessed:
+        if was_accessed := session.accessed:  # The save accesses it too.
             response.vary.add("Cookie")
         if session and not self.should_set_storage(app, session):
             return
@@ -97,6 +97,8 @@ class SessionInterface(ServerSideSessionInterface):
             session.sid = store_id.removeprefix(self.key_prefix)
         if store_id == "" or (store_id and self.should_set_cookie(app, session)):
             self._write_cookie(app, session, response, is_deleted=not store_id)
+            if not was_accessed:
+                response.vary.add("Cookie")
 
     def _write_cookie(self, app: Flask, session: Session, response: Response, *, is_deleted: bool) -> None:
         name = self.get_cookie_name(app)
@@ -112,7 +114,6 @@ class SessionInterface(ServerSideSessionInterface):
         else:
             value = self._sign(app, session.sid) if self.use_signer else session.sid
             response.set_cookie(name, value, expires=self.get_expiration_time(app, session), **attributes)
-        response.vary.add("Cookie")
 
     def _retrieve_session_data(self, store_id: str) -> Page:
         return self._sessions.client._run(self._sessions.load(store_id))
