@@ -261,8 +261,15 @@ def test_flask_leaves_the_cookie_if_it_regenerates_an_empty_session(cluster):
     assert site.page(None, site.regenerate_id) == (200, None, [])
 
 
-@pytest.mark.parametrize("view", [lambda: "", lambda: str(flask.session["user"])], ids=["unread", "read"])
-def test_flask_keeps_a_response_with_a_renewed_cookie_from_shared_caches(cluster, view):
+@pytest.mark.parametrize(
+    ("view", "vary"),
+    [
+        (lambda: "", "Cookie"),
+        (lambda: str(flask.session["user"]), "Cookie"),
+        (lambda: ("", {"Vary": "Accept"}), "Accept, Cookie"),
+    ],
+)
+def test_flask_keeps_a_response_with_a_renewed_cookie_from_shared_caches(cluster, view, vary):
     site = FlaskSite(cluster)
     cookie = site.write(user=7).cookie
     app = flask.Flask(__name__)
@@ -273,7 +280,7 @@ def test_flask_keeps_a_response_with_a_renewed_cookie_from_shared_caches(cluster
     response = app.test_client(use_cookies=False).get("/", headers={"Cookie": f"session={cookie}"})
 
     assert cookie in response.headers["Set-Cookie"]
-    assert response.headers.getlist("Vary") == ["Cookie"]
+    assert response.headers.getlist("Vary") == [vary]
 
 
 def test_flask_follows_its_settings_and_reads_either_format(cluster, db):

@@ -83,7 +83,7 @@ class SessionInterface(ServerSideSessionInterface):
         if session is None or session._has_failed:
             return
         if was_accessed := session.accessed:  # The save accesses it too.
-            response.vary.add("Cookie")
+            _vary_on_cookie(response)
         if session and not self.should_set_storage(app, session):
             return
         if CLEARED in session._touched and self._get_store_id(session.sid) == session._baseline.session_id:
@@ -98,7 +98,7 @@ class SessionInterface(ServerSideSessionInterface):
         if store_id == "" or (store_id and self.should_set_cookie(app, session)):
             self._write_cookie(app, session, response, is_deleted=not store_id)
             if not was_accessed:
-                response.vary.add("Cookie")
+                _vary_on_cookie(response)
 
     def _write_cookie(self, app: Flask, session: Session, response: Response, *, is_deleted: bool) -> None:
         name = self.get_cookie_name(app)
@@ -135,3 +135,10 @@ class SessionInterface(ServerSideSessionInterface):
             return self.serializer.decoder.decode(value)
         except msgspec.DecodeError:
             return self.serializer.alternate_decoder.decode(value)
+
+
+def _vary_on_cookie(response: Response) -> None:
+    if response.headers.getlist("Vary"):
+        response.vary.add("Cookie")
+    else:
+        response.headers.add("Vary", "Cookie")  # Several times faster.
