@@ -49,6 +49,8 @@ class Leases:
         self._origin_ms = clock.monotonic_ms - self._time.running_ms
         self._leases: dict[bytes, _Bound] = {}  # The stored bounds that this process has used, in order of reporting.
         self._locks: dict[bytes, _Bound] = {}
+        # While this is false, the deletion of a register with a TTL needs no read to look for its bound.
+        self._may_have_bounds = any(store.scan(KEY, KEY + b"\xff"))
         self._schedule()
 
     @property
@@ -91,7 +93,7 @@ class Leases:
     def forget(self, key: bytes) -> None:
         """Remove the bound of a register that no longer has a lease."""
         self._locks.pop(key, None)
-        if self._load(key):
+        if self._may_have_bounds and self._load(key):
             del self._leases[key]
             self._store.delete(KEY + key)
 
@@ -118,6 +120,7 @@ class Leases:
 
     def _stage(self, key: bytes, bound: _Bound) -> None:
         self._leases[key] = bound
+        self._may_have_bounds = True
         self._store.put(KEY + key, msgpack.encode(bound))
         self._time.last_end_ms = max(self._time.last_end_ms, bound.end_ms)
         self.save()
