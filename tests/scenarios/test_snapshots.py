@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 from support.nodes import CLUSTER, LoneNode, sent
+from support.reversions import BUCKETS, durable_cluster, key_of, old_copies
 from support.scenarios import request_id, values
 
 from zdynamo.core.events import FromPeer
@@ -19,7 +20,6 @@ from zdynamo.simulation.memory_snapshot import copy_process
 from zdynamo.testkit import simulate
 
 KEYS = [f"item:{number}" for number in range(6)]
-BUCKETS = {"stock": {"consistency": "linearizable"}}
 
 
 def write(sim, value, bucket="stock"):
@@ -50,10 +50,6 @@ def with_writes_after_a_snapshot(bucket="stock", *, restarts=False):
 def revert(sim, snapshot):
     sim.simulation.revert_disk("a", snapshot)
     sim.start("a")
-
-
-def old_copies(sim):
-    return {name for _, name, event in sim.simulation.notes if event.name == "member.old_copy"}
 
 
 @pytest.mark.parametrize("restarts", [False, True], ids=["since the last start", "before the last start"])
@@ -203,23 +199,6 @@ def test_marks_cost_no_fsync_while_writes_continue_and_end_soon_after_them():
     sim.run(10 * marks.FINAL_MS)
 
     assert (during, store.syncs.started - before) == (10, 11)
-
-
-def durable_cluster(fsync_ms=2, **options):
-    """Return a cluster with the default durability, in which only reads and journals repair a replica."""
-    sim = simulate(partitions=4, buckets=BUCKETS, without=("hinted_handoff", "anti_entropy"), **options)
-    sim.simulation.draw_sync_ms = lambda: fsync_ms
-    for name, disk in sim.simulation.disks.items():
-        disk.store.durability = "always"
-        sim.stop(name)
-        sim.start(name)
-    sim.wait_until_ready()
-    sim.simulation.tick_ms = 1
-    return sim
-
-
-def key_of(sim, owner, bucket):
-    return next(key for key in map(str, range(100)) if sim.owners(key, bucket=bucket)[0] == owner)
 
 
 def read_without_b(sim, key, bucket):

@@ -20,17 +20,18 @@ from msgspec import msgpack
 
 from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.events import Effect, Reply, Send, ToRouter
-from zdynamo.protocol import client, internal, layouts, linearizable, peer
+from zdynamo.protocol import background, client, internal, layouts, linearizable, peer
 from zdynamo.protocol.cluster import NodeId
 
 HELD_BYTES_MAX = 32 * 2**20  # Counted while fsyncs are slow or paused. Further effects are dropped, as by a full queue.
 EFFECT_BYTES = 512  # Approximate memory use of a held effect, excluding its payload.
 
-# Never add a message that implies anything about the sender's store.
+# Never add a message that implies that the sender has anything on disk, unless the sender itself waits for that.
 NEVER_HELD = frozenset((
     peer.Hello, peer.Refusal, peer.Ping, peer.Pong, peer.Table, peer.IndirectPing, peer.IndirectPong,
-    internal.PathLost, internal.LayoutOutdated, *get_args(layouts.PaxosMessage),
+    internal.PathLost, internal.LayoutOutdated, internal.StoreReverted, *get_args(layouts.PaxosMessage),
     peer.FetchReplica, peer.FetchReplicas, peer.ListReplica, peer.Forward, peer.Inspect, peer.ReplicaRefused,
+    background.FetchJournal, background.JournalPage,
     client.Refused, client.Overloaded, client.QuorumNotMet, client.OutcomeUnknown,
 ))  # fmt: skip
 # These show clients and `/healthz` that the node works, so they wait only for a hung disk.

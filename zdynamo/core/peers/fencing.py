@@ -4,19 +4,21 @@ New owners therefore miss no write that W old owners acknowledged, and readers d
 layout is refused only for partitions that have moved. Anti-entropy and hint replay need no fence, because merging is
 always safe.
 
-A node that may run on an old copy also *screens* its peers. It defers reads until the members have had the time to
-prove it stale. A sole owner decides layouts alone, so equal numbers do not show that a peer has the same layout. It
-therefore ignores a peer until a table has shown that. It defers reads for at most a second, or every restart would
-depend on the members that are down.
+A node that may run on an old copy also *screens* its peers. It defers reads, including those of transfers, until the
+members have had the time to prove it stale. A sole owner decides layouts alone, so equal numbers do not show that a
+peer has the same layout. It therefore ignores a peer until a table has shown that. It defers reads for at most a
+second, or every restart would depend on the members that are down.
 """
 
 from typing import NamedTuple, get_args
 
+from zdynamo.core.background.timing import TIMEOUT_MS
 from zdynamo.core.component import Component
 from zdynamo.core.events import Effect, Send, ToRouter
 from zdynamo.core.peers.handshake import CONTROL
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
+from zdynamo.protocol.background import FetchPartition
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.layouts import PaxosMessage
@@ -37,7 +39,7 @@ DEFERRED_BYTES_MAX = 8 * 2**20  # Divided evenly among the messages. A larger re
 
 Fenced = StoreReplica | StoreHint | FetchReplica | ListReplica
 FENCED = frozenset(get_args(Fenced))
-Read = FetchReplica | FetchReplicas | ListReplica
+Read = FetchReplica | FetchReplicas | ListReplica | FetchPartition
 
 
 class DeferredMessage(NamedTuple):
@@ -93,7 +95,8 @@ class Fence(Component):
 
     def _defer(self, sender: NodeId, message: Fenced | Read) -> None:
         self._deferred = [each for each in self._deferred[1 - DEFERRED_MAX :] if each.due_ms > self._step.now_ms]
-        self._deferred.append(DeferredMessage(sender, message, self._step.now_ms + message.deadline_ms))
+        wait_ms = TIMEOUT_MS if isinstance(message, FetchPartition) else message.deadline_ms
+        self._deferred.append(DeferredMessage(sender, message, self._step.now_ms + wait_ms))
 
 
 def outdated(newer: NodeId, placement: Placement) -> Effect:

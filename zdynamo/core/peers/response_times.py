@@ -20,7 +20,7 @@ from zdynamo.protocol.peer import PeerMessage, ReplicaStored
 TIMED_RESPONSES = frozenset((
     background.PartitionPage, background.RecordsCompared, background.Hashes, background.LeafKeys,
     background.RecordsSwapped, background.ReapHeld, background.RoundBegun, background.Reaped, RegisterPage,
-    ReplicaStored,
+    ReplicaStored, background.JournalPage,
 ))  # fmt: skip
 TIMEOUT_MAX_MS = 120_000  # Work does not complete if its responses take longer than this.
 PEAK_KEPT = 0.75  # The share of a peak that remains after a faster response.

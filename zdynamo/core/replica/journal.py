@@ -43,6 +43,7 @@ class Journal:
         self._open_keys = open_keys
         self._heard = heard
         self.awaited: Awaited = {}  # By the open segment.
+        self._deferred: Awaited = {}  # By the writes that wait for a layout, and so may enter a later segment.
         unknown = {(peer, generation): mark + 1 for peer, (generation, mark) in heard.items()}
         self._segments = [Segment(row, unknown, 0) for row, _ in store.scan(KEY, KEY + b"\xff")]
         self._number = int.from_bytes(self._segments[-1].row.removeprefix(KEY)) if self._segments else 0
@@ -60,6 +61,15 @@ class Journal:
         self.awaited = {}
         if len(self._segments) > SEGMENTS_MAX:
             self._store.delete(self._segments.pop(SEGMENTS_MAX // 2).row)
+
+    def on_deferred(self) -> None:
+        """Remember what the open segment awaits, because a write of the current frame is stored later."""
+        self._deferred |= self.awaited
+
+    def on_released(self) -> None:
+        """Make the open segment await the senders of the deferred writes, which this turn may store."""
+        self.awaited = self._deferred | self.awaited  # The marks of a process only grow.
+        self._deferred = {}
 
     def prune(self, oldest_request: int, members: Container[NodeId]) -> None:
         """Stage the deletion of the segments that await nothing. The same commit must save the heard marks."""

@@ -1,6 +1,6 @@
 """A node that may have been reverted serves only after its peers have had the chance to tell it what it lacks.
 
-A node *waits* as it does after a start: it serves no request, casts no vote and defers the reads of its peers.
+A node *waits* as it does after a start: it serves no request, casts no vote and defers its peers' reads and transfers.
 
 - After a start, it waits while it fetches the keys that a peer's journal has for it (`replica/journal.py`). It merges
   them as anti-entropy does, so it keeps its votes, and needs no other owner.
@@ -28,11 +28,15 @@ from zdynamo.protocol.peer import Hello, ReplicaRefused
 
 WAIT_MS = 1_000
 RETRY_MS = 50
-TIMEOUT_MS = 250  # Minimum timeout of a page request, so that a lost message is repeated within `WAIT_MS`.
+SYNC_POLL_MS = 5
+TIMEOUT_MS = 450  # Minimum timeout of a page request, so that a lost message is repeated within `WAIT_MS`.
 
 
 class JournalFetch(Job):
-    """Fetches one peer's journal. The request that gets the empty page tells the peer that the others are fsynced."""
+    """Fetches one peer's journal, and then tells the peer that its records are fsynced.
+
+    Only that last request waits for an fsync, because a slow disk or the pause of a backup could outlast `WAIT_MS`.
+    """
 
     timeout_ms_min = TIMEOUT_MS
 
@@ -44,9 +48,11 @@ class JournalFetch(Job):
         self._on_peer_round = on_peer_round
 
     async def run(self) -> None:
+        syncs = self._store.syncs
         after = b""
+        fsync = 0  # Covers the merged records.
         while True:
-            request = FetchJournal(UNNUMBERED, self.generation, after)
+            request = FetchJournal(UNNUMBERED, self.generation, after, is_synced=syncs.finished >= fsync)
             pages = self.send([self._peer], request, JournalPage)
             await self.wait_for_responses()
             page = pages.get(self._peer)
@@ -56,10 +62,15 @@ class JournalFetch(Job):
                 await self.sleep(RETRY_MS)
             elif page.records:
                 after = page.records[-1][0]
-                self._store.syncs.require()
+                syncs.require()
+                fsync = syncs.required
                 self._witnesses.on_progress(self._peer)
-            else:
+            elif request.is_synced:
                 break
+            else:
+                self._witnesses.on_fetched(self._peer)
+                while syncs.finished < fsync:
+                    await self.sleep(SYNC_POLL_MS)
         self._witnesses.on_finished(self._peer)
 
     def _merge(self, page: JournalPage) -> bool:
@@ -135,11 +146,15 @@ class Witnesses(Service):
         if self._fetching_until_ms.get(peer, 0) > self._step.now_ms:
             self._fetching_until_ms[peer] = self._step.now_ms + WAIT_MS
 
-    def on_finished(self, peer: NodeId) -> None:
+    def on_fetched(self, peer: NodeId) -> None:
+        """End the wait for a peer's journal."""
         self._fetching_until_ms.pop(peer, None)
+        self._timer.by(self._step.now_ms)
+
+    def on_finished(self, peer: NodeId) -> None:
+        self.on_fetched(peer)
         if self._has_handshake(peer):  # Otherwise its next `Hello` starts another run.
             self.unheard.discard(peer)
-        self._timer.by(self._step.now_ms)
 
     def on_disconnected(self) -> bool:
         """Return True if the last connection has just been lost. The wait begins with the next `Hello`."""
@@ -151,16 +166,19 @@ class Witnesses(Service):
         return True
 
     def on_fetch(self, sender: NodeId, request: FetchJournal) -> list[Effect]:
-        """Respond with the next records that both nodes own. Only a copy that knows its reaping round is a source."""
+        """Respond with the next records that both nodes own, also from a partition that is recovering.
+
+        The page waits for no fsync. Like a request to store a write, it does not claim that its sender has it on disk.
+        """
         placement, size = self._placement, 0
         records: list[tuple[bytes, bytes, int]] = []
         for key in sorted(self._marks.journal.keys_for(sender, request.generation)):
             partition = self._partitions.of(key)
-            is_shared = partition.owned and partition.knows_round and sender in placement.writers[partition.number]
+            is_shared = partition.owned and sender in placement.writers[partition.number]
             if key > request.after and is_shared and (record := self._replica.fetch(key)):
                 records.append((key, record, partition.round))
                 if (size := size + len(key) + len(record)) >= self._limits.page_bytes:
                     break
-        if not records:
+        if request.is_synced and not records:
             self._marks.journal.release(sender, request.generation)
         return [Send(sender, JournalPage(request.request, placement.view.layout.digest, tuple(records)))]
