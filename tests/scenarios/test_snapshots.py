@@ -4,6 +4,7 @@ from functools import partial
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import CLUSTER, LoneNode, sent
 from support.reversions import BUCKETS, durable_cluster, key_of, old_copies
 from support.scenarios import request_id, values
@@ -385,6 +386,19 @@ def test_a_lower_mark_is_not_recorded_and_gets_a_hello_with_the_higher_one():
     effects = node.step(FromPeer(Frame(CLUSTER, "b", 1, "a", 1, (Ping(2),), mark=5)))
 
     assert [hello.heard_mark for _, hello in sent(effects, Hello)] == [Mark("b", 1, 9)]
+
+
+@pytest.mark.parametrize(("mark", "written"), [(2**63, 0), (1, 2**63), (-1, 0), (1, 2)])
+def test_a_damaged_mark_does_not_make_its_sender_look_reverted(mark, written):
+    sim = durable_cluster()
+    sim.run(2 * marks.FINAL_MS)
+    a, b = (sim.simulation.nodes[name] for name in "ab")
+    frame = replace(a.node.frame(b.view.me.id, (Ping(1),)), mark=mark, written=written)
+    evidence = b.node.marks.evidence_for(frame.sender)[:2]
+
+    b.node.step(FromPeer(frame), sim.simulation.now("b"))
+
+    assert evidence[0] is not None and b.node.marks.evidence_for(frame.sender)[:2] == evidence
 
 
 @pytest.mark.parametrize("seed", range(4))

@@ -185,8 +185,7 @@ def _is_forgery(decode: Decode, frame: bytes, topology: Topology) -> bool:
     if message.cluster != topology.cluster:
         return False
     if isinstance(message, Frame):
-        has_mark = bool(message.mark or message.written)  # Like a Hello, it changes what a node believes of a member.
-        return has_mark or any(isinstance(each, FORGERIES) for each in message.messages)
+        return any(isinstance(each, FORGERIES) for each in message.messages)
     known = {view.record.id for view in topology.members}
     return message.id in known if isinstance(message, Heartbeat) else bool(message.members)
 

@@ -37,6 +37,8 @@ FINAL_MS = 1_000  # After this pause, one more mark covers the last writes, and 
 STALL_FACTOR = 10  # After a stall, that pause is this many times as long as the stall.
 GENERATIONS_MAX = 32  # The marks of earlier generations are forgotten, and prove nothing.
 SPAN = 2**48  # More than the marks of one process, and far less than the distance between two random ones.
+FIRST_LIMIT = 2**62  # A process starts at a random mark below this one.
+LIMIT = FIRST_LIMIT + SPAN  # No process reaches this mark. If it were recorded, its sender would look reverted.
 SKIP_MAX = 2**16  # Skipped in each interval with writes, but not at level 6, whose nodes assume a smaller span.
 SKIPS_MAX = 1_024  # Earlier skips are forgotten, and prove nothing.
 
@@ -65,7 +67,7 @@ class Marks(Component):
         self._paused_at_ms = 0  # When the writes count as paused, unless another one follows.
         self._generation = 0
         self._first_generation = 0
-        self._first = self._syncs.staged_mark = nonce % 2**62
+        self._first = self._syncs.staged_mark = nonce % FIRST_LIMIT
         self.written = 0  # The mark of the last commit that has requested an fsync.
         self._skipped: deque[range] = deque(maxlen=SKIPS_MAX)
         self._sent_max: dict[NodeId, int] = {}  # By peer, a bound on the marks that this process has sent to it.
@@ -97,13 +99,13 @@ class Marks(Component):
         written = frame.written
         if written and written > self.journal.awaited.get(process := (sender, generation), 0):
             self.journal.awaited[process] = written
-            if frame.mark and (generation, written) > self._heard_written.get(sender, ()):
-                self._heard_written[sender] = generation, written
-        if not frame.mark:
+        if not 0 < frame.mark < LIMIT:
             return True
         if (mark := (generation, frame.mark)) < self.heard.get(sender, mark):
             return False
         self.heard[sender] = mark
+        if 0 < written < LIMIT and (generation, written) > self._heard_written.get(sender, ()):
+            self._heard_written[sender] = generation, written
         return True
 
     def evidence_for(self, peer: NodeId) -> tuple[Mark | None, Mark | None, int]:
