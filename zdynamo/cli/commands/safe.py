@@ -68,7 +68,8 @@ def safe(
         show_line(f"safe to {action} {member_names(members)}: {summarize_survivors(ids, snapshot)}")
     emptied = sorted(each.name for each in snapshot.descriptions.values() if each.counters.get("partitions.emptied"))
     if emptied and not as_json:
-        note(f"{joined(emptied)} started empty, so keys may be missing: reattach the disks before other maintenance")
+        cause = f"{joined(emptied)} salvaged a store or started empty"
+        note(f"{cause}, so keys may be missing: reattach the disks before other maintenance")
     if violations:
         raise typer.Exit(FAILED)
 

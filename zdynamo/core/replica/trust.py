@@ -78,10 +78,15 @@ class Trust:
                 partition.quarantine(partition.round, cause)
 
     def _require_intact_sources(self, placement: Placement) -> None:
-        """Keep the partitions of a lost store from counting in strict reads, until intact owners have refilled them."""
+        """Keep lost or damaged partitions from counting in strict reads, until intact owners have refilled them.
+
+        A sole owner starts with a damaged store only after an operator has consented to the loss.
+        """
         for partition in self._replica.partitions.values():
-            if partition.owned and partition.cause.has_lost_store:
-                owners = len(placement.readers[partition.number])
+            if not partition.owned or partition.is_settled:
+                continue
+            owners = len(placement.readers[partition.number])
+            if partition.cause.has_lost_store or (partition.gaps and owners > 1):
                 partition.require_intact(overlapping(owners, max(2, self._replica.buckets.w_min)))
 
     def forfeit(self, cause: RecoveryCause, *, only: Forfeit = Forfeit.STORE) -> None:
