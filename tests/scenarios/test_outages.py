@@ -39,6 +39,15 @@ def test_a_call_on_an_unavailable_key_costs_about_two_attempts():
     assert not client._virtual_driver._core._attempts._outages.current
 
 
+def test_calls_that_fail_together_cost_two_attempts_each_except_for_their_scouts():
+    _, client, attempts = without_majority()
+
+    results = client.put_many(dict.fromkeys(KEYS, 1), bucket="exact", return_exceptions=True)
+
+    assert {type(each) for each in results.values()} == {QuorumNotMet}
+    assert sum(attempts[key.encode()] == 2 for key in KEYS) >= 0.9 * len(KEYS)
+
+
 @pytest.mark.parametrize("scout_deadline_ms", [20_000, 500], ids=["same-scout", "next-scout"])
 def test_waiting_calls_resume_as_soon_as_the_outage_ends(scout_deadline_ms):
     sim, client, _ = without_majority()

@@ -1,6 +1,6 @@
 """While some owners cannot serve a bucket, one call retries on behalf of all calls that need them.
 
-The first call that backs off becomes the *scout*. The others wait unsent until those owners serve any call of the
+The first call that retries becomes the *scout*. The others wait unsent until those owners serve any call of the
 bucket. If the scout ends without success, the newest waiting call takes its place.
 
 The scout's key may fail for a reason of its own, so each waiting call also has a last attempt before its deadline.
@@ -36,8 +36,12 @@ class Outages:
         self._routes = routes
         self._timers = timers
 
-    def affects(self, call: Call[Any]) -> bool:
-        return self._key_of(call) in self.current
+    def claim_prompt_retry(self, call: Call[Any], now_ms: int) -> bool:
+        """Return True if a call may retry at once, because its owners have no outage yet. It becomes their scout."""
+        if self._key_of(call) in self.current:
+            return False
+        self.retry_at_ms(call, 0, now_ms)
+        return True
 
     def retry_at_ms(self, call: Call[Any], backoff_ms: int, now_ms: int) -> int:
         """Return the time of a call's next attempt: after its backoff, unless it waits for a scout.
