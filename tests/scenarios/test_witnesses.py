@@ -109,6 +109,7 @@ def test_the_pause_of_a_backup_does_not_withhold_the_request_for_the_journal():
 
 def test_a_witness_keeps_its_journal_until_the_reverted_node_has_fsynced_the_records():
     sim, key = revert_last_write()
+    sim.run(3_000)  # The segment is closed, so it does not await the next process too.
     sim.delay("a", "b", 50)
     sim.start("a")
     sim.start("c")
