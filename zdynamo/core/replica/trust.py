@@ -34,6 +34,8 @@ class Trust:
 
     def check(self, peer: NodeId, hello: Hello) -> StoreReverted | None:
         """Return the report for the router if a peer's marks prove the store old."""
+        if not self._replica.store.durable:  # It reports no marks, so a peer has heard one only in a damaged frame.
+            return None
         if self._marks.detect_resumption(peer, hello):
             self._has_resumed = True
             self._dots.actors.clear()  # Their writes are as old as the snapshot.
