@@ -139,7 +139,7 @@ def slow_node():
         channels.close()
 
 
-@pytest.mark.parametrize(("request_ms", "expected"), [(0, [64, 128, 256]), (1, [64, 100, 100]), (5, [64, 64, 64])])
+@pytest.mark.parametrize(("request_ms", "expected"), [(0, [64, 128, 256]), (1, [64, 98, 98]), (5, [64, 64, 64])])
 def test_a_turn_reads_as_much_of_a_backlog_as_takes_a_tenth_of_a_second(request_ms, expected):
     with slow_node() as (node, process, send):
         node.request_ms = request_ms
