@@ -216,7 +216,7 @@ class FaultSchedule:
     def may_lose(self) -> int:
         """Return how many more replicas may be lost without losing a write that W replicas acknowledged."""
         nodes, names = self.simulation.nodes, self.simulation.disks
-        if not any(all_own(self.simulation)):
+        if self.simulation.views and not any(all_own(self.simulation)):
             known = {member.id for view in self.simulation.views for member in view.layout.members}
             self.gone = {name: node for name, node in self.gone.items() if node in known}
         if len({origin_of(view.cluster) for view in self.simulation.views}) > 1:
