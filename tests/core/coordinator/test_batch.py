@@ -1,6 +1,7 @@
 """Batched puts and gets share one message per owner, and have the same results as single requests."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import (
     PARTITIONS,
     LoneNode,
@@ -256,6 +257,18 @@ def test_a_batch_acknowledgement_is_void_when_its_process_exits() -> None:
     short = node.receive("c", ReplicasAgreed(request))
 
     assert response_types(short) == {}
+
+
+def test_a_late_acknowledgement_is_void_once_gossip_has_reported_a_restart() -> None:
+    node = LoneNode()
+    request = grouped(node.submit(*puts(b"one", b"two"))).request
+    a, b, c = node.view.members
+    restarted = replace(b, record=replace(b.record, generation=2, version=2))
+
+    node.step(ViewChanged(replace(node.view, number=2, members=(a, restarted, c))))
+    late = node.receive("b", ReplicasAgreed(request))
+
+    assert response_types(late) == {}
 
 
 def test_an_acknowledgement_under_the_old_layout_does_not_count_for_new_owners() -> None:

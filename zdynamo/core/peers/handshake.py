@@ -107,7 +107,7 @@ class Handshakes(Component):
             if peer != placement.me:
                 handshake, generation = self._by_peer.setdefault(peer, Handshake()), member.record.generation
                 handshake.latest = max(handshake.latest, generation)
-                if is_replaced(handshake.received, by=generation):
+                if handshake.received < generation:  # A late response of the former process must not count.
                     handshake.received = 0
                 if handshake.highest_level < placement.view.level.prepared:
                     handshake.received = 0  # The peer runs an older release, so its next Hello is refused.
