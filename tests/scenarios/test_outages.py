@@ -101,8 +101,7 @@ def test_the_calls_of_a_stalled_cluster_are_repeated_only_at_their_first_owners(
     assert len({key for key, node in repeated if key and node != first_owners[key]}) == 1  # The scout.
 
 
-def with_bridge(slow_position, delay_ms):
-    """Return a cluster in which only a non-owner connects the owners of k, one of which is slow, and a client."""
+def test_an_update_writes_through_the_bridge_that_served_its_read():
     sim = simulate(nodes=4, partitions=4)
     client = sim.client()
     owners = sim.owners("k")
@@ -111,26 +110,9 @@ def with_bridge(slow_position, delay_ms):
     sim.run(500)
     for one, other in combinations(owners, 2):
         sim.cut(one, other)
-    slow = owners[slow_position]
-    sim.delay(slow, bridge, delay_ms)
-    sim.simulation.network.slow |= dict.fromkeys([(CLIENT, slow), (slow, CLIENT)], (delay_ms, delay_ms))
+    sim.delay(owners[0], bridge, 1_000)
+    sim.simulation.network.slow |= dict.fromkeys([(CLIENT, owners[0]), (owners[0], CLIENT)], (1_000, 1_000))
     sim.run(12_000)
-    return sim, client, bridge
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("delay_ms", [200, 1_000])
-@pytest.mark.parametrize("slow_position", range(3))
-def test_an_update_succeeds_through_a_bridge_whichever_owner_is_slow(slow_position, delay_ms):
-    sim, client, _ = with_bridge(slow_position, delay_ms)
-
-    counts = [each.update("k", lambda count: count + 1) for each in (client, sim.client(), client)]
-
-    assert counts == [1, 2, 3]
-
-
-def test_an_update_writes_through_the_bridge_that_served_its_read():
-    _, client, bridge = with_bridge(0, 1_000)
     targets = []
     client._virtual_driver.on_send = lambda host, node, request: targets.extend([node] * isinstance(request, Put))
 

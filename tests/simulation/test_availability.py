@@ -10,7 +10,7 @@ from support.scenarios import SLOPPY, all_own, cluster
 from zdynamo.core.transfer import missing_owners
 from zdynamo.protocol.layouts import LayoutAccept
 from zdynamo.protocol.peer import ListReplica
-from zdynamo.simulation.availability.quorums import Quorum, has_quorum
+from zdynamo.simulation.availability.quorums import Quorum, has_quorum, hides_bridge
 from zdynamo.simulation.faults import lasting
 from zdynamo.simulation.faults.kinds import KINDS
 from zdynamo.simulation.faults.lasting import LASTING_KINDS
@@ -259,3 +259,15 @@ def test_a_lasting_fault_leaves_nothing_impaired_when_it_ends(monkeypatch, fault
 
         assert impaired != healthy
         assert conditions(simulation) == healthy
+
+
+@pytest.mark.parametrize(
+    ("slow", "reached", "serving", "expected"),
+    [("b", "abcd", "d", True), ("", "abcd", "d", False), ("b", "abcd", "ad", False), ("b", "d", "d", False)],
+)
+def test_a_bridge_is_excused_only_if_a_slow_owner_can_delay_the_search_for_it(slow, reached, serving, expected):
+    simulation = cluster(names=tuple("abcd"))
+    for name in slow:
+        simulation.disks[name].sync_ms = 400
+
+    assert hides_bridge(simulation, OWNERS, reached, serving) == expected

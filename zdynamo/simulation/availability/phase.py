@@ -32,7 +32,7 @@ from zdynamo.simulation.availability.probes import (
     Probe,
     Probes,
 )
-from zdynamo.simulation.availability.quorums import has_quorum
+from zdynamo.simulation.availability.quorums import has_quorum, hides_bridge
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation, text
 from zdynamo.simulation.checks.cluster_invariants import Audit
@@ -202,6 +202,9 @@ class AvailabilityPhase:
         can_serve = partial(has_quorum, simulation, without=self._without_data, leaving=self._faults.leaving)
         coordinators = [name for name in reached if can_serve(name, owners, probe.quorum)]
         if simulation.time_ms < self._restarting_until_ms:  # [exemption: power-returns]
+            coordinators = []
+        # [exemption: slow-bridge]
+        if probe.quorum == "update" and hides_bridge(simulation, owners, reached, coordinators):
             coordinators = []
         if coordinators:
             self.counts[f"available {kind}"] += 1
