@@ -51,6 +51,10 @@ class SurvivorsPhase(AvailabilityPhase):
         self._without_data = {
             name for name, node in simulation.nodes.items() if name.rstrip("'") in victims and _lacks_data(node)
         }
+        layout = simulation.newest_layout
+        if layout and len(layout.voters) == 1 < len(layout.members):  # [exemption: sole-owner]
+            running = {name for name, node in simulation.nodes.items() if node.disk.kept.node in layout.member_ids}
+            self._without_data |= running if len(running) == 1 else set()
         for name in sorted(simulation.nodes):
             self._check_ready(name)
         partitions = (each for node in simulation.nodes.values() for each in node.node.replica.partitions.values())
