@@ -102,7 +102,9 @@ def test_a_lost_connection_to_an_unknown_peer_is_ignored() -> None:
 def test_a_rejection_is_logged_with_its_reason() -> None:
     effects = LoneNode().receive("b", Refusal("n differs"))
 
-    assert effects == [LogEvent("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning")]
+    assert effects == [
+        LogEvent("peer.refused_us", {"sender": "b", "reason": "n differs"}, "warning", is_throttled=True)
+    ]
 
 
 def test_before_the_first_view_requests_are_rejected_as_retryable_and_only_hellos_are_accepted() -> None:
@@ -169,7 +171,7 @@ def test_a_client_of_another_cluster_is_rejected_and_logged() -> None:
     )
     assert effects == [
         Reply(b"client", Refused(request_id(1), reason, cause=RefusalCause.OTHER_CLUSTER)),
-        LogEvent("cluster.refused", {"reason": reason}, "warning"),
+        LogEvent("cluster.refused", {"reason": reason}, "warning", is_throttled=True),
     ]
 
 

@@ -103,6 +103,7 @@ class LogEvent(Struct, frozen=True):
     name: str
     fields: dict[str, object]
     level: str = "info"
+    is_throttled: bool = False  # Any sender can cause the event, so its rate limit allows no burst.
 
 
 def fields_of_key(key: bytes) -> dict[str, object]:

@@ -183,11 +183,11 @@ def test_a_node_of_another_cluster_is_rejected_and_both_sides_get_the_reason() -
     reason = f"this node belongs to cluster {CLUSTER}, but the peer belongs to another"
     assert effects == [
         ToRouter("another", "x", greeting),
-        LogEvent("peer.refused", {"sender": "x", "address": "x:peer", "reason": reason}, "warning"),
+        LogEvent("peer.refused", {"sender": "x", "address": "x:peer", "reason": reason}, "warning", is_throttled=True),
         SendToAddress("x:peer", Refusal(reason)),
     ]
     told = receiver.frame(Refusal("why"), cluster="yet another", sender="y")
-    assert told == [LogEvent("peer.refused_us", {"sender": "y", "reason": "why"}, "warning")]
+    assert told == [LogEvent("peer.refused_us", {"sender": "y", "reason": "why"}, "warning", is_throttled=True)]
 
 
 def test_rejections_of_a_non_member_are_rate_limited() -> None:

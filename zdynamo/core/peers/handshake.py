@@ -226,7 +226,7 @@ class Handshakes(Component):
                 return [_refusal_event(frame.sender, message)]
         address = hello.member.addresses.peer if hello else ""
         fields: dict[str, object] = {"sender": frame.sender, "address": address, "reason": reason}
-        effects: list[Effect] = [LogEvent("peer.refused", fields, "warning")]
+        effects: list[Effect] = [LogEvent("peer.refused", fields, "warning", is_throttled=True)]
         return [*effects, SendToAddress(address, Refusal(reason, cause))] if hello else effects
 
 
@@ -249,7 +249,7 @@ def _mismatch(hello: Hello, placement: Placement) -> str:
 
 
 def _refusal_event(sender: NodeId, message: Refusal) -> LogEvent:
-    return LogEvent("peer.refused_us", {"sender": sender, "reason": message.reason}, "warning")
+    return LogEvent("peer.refused_us", {"sender": sender, "reason": message.reason}, "warning", is_throttled=True)
 
 
 def is_data_frame(frame: Frame) -> bool:
