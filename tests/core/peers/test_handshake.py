@@ -61,6 +61,8 @@ def test_a_new_view_greets_every_peer_once() -> None:
     again = node.step(ViewChanged(view(number=2)))
 
     greeting = Hello(7, 7, member("a"), view().constants, 0, "", NEWEST, None, RELEASE)
+    store_id = node.node.marks.store_ids.own  # The first process of a store names it after its first mark.
+    greeting = replace(greeting, store_id=store_id, first_mark=store_id)
     assert sent(first, Hello) == [(peer, replace(greeting, to_address=f"{peer}:client")) for peer in "bc"]
     assert sent(again, Hello) == []
 

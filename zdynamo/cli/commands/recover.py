@@ -35,9 +35,10 @@ def recover(
 ) -> None:
     """Accept a loss of data, and make the buckets available again.
 
-    A partition refuses strict reads if W of its owners have started empty, from a backup or with a damaged store. It
-    refuses linearizable requests if half of its owners or more have lost their data or were removed. This command
-    continues with the records of the remaining owners, which must all be up. Other partitions are unchanged.
+    A partition refuses strict reads if W of its owners have started empty, from a backup or snapshot, or with a
+    damaged store. It refuses linearizable requests if half of its owners or more have lost their data or were removed.
+    This command continues with the records of the remaining owners, which must all be up. Other partitions are
+    unchanged.
 
     Acknowledged writes may be lost, and a held lock may be granted again, so stop the lock holders first. The exit code
     is 1 if partitions still need recovery. Without --accept-data-loss, the command only lists them.

@@ -43,7 +43,7 @@ CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
 HANDSHAKES_MAX = 4096  # Beyond this many peers, Hellos from non-members are ignored.
 REFUSED_MAX = 256  # Refused senders remembered for rate limiting. The oldest are forgotten first.
 
-Evidence = tuple[Mark | None, Mark | None, int]  # See `Marks.evidence_for`.
+Evidence = tuple[Mark | None, Mark | None, int, int, int, int]  # See `Marks.evidence_for`.
 
 
 @dataclass(slots=True)
@@ -122,10 +122,10 @@ class Handshakes(Component):
         handshake.sent = handshake.latest
         handshake.sent_at_ms = self._step.now_ms
         address = self._placement.members[peer].record.addresses.client
-        heard, written, awaited_generation = self._evidence_for(peer)
+        evidence = self._evidence_for(peer)
         hello = Hello(
             view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level,
-            heard, RELEASE, written, awaited_generation,
+            evidence[0], RELEASE, *evidence[1:],
         )  # fmt: skip
         return Send(peer, hello)
 

@@ -23,6 +23,7 @@ from zdynamo.core.component import Component
 from zdynamo.core.events import Effect
 from zdynamo.core.pending import Pending
 from zdynamo.core.replica.journal import SEGMENT_BYTES, Journal
+from zdynamo.core.replica.store_ids import StoreIds
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
 from zdynamo.core.store import OWN_KEYS, Store, load_state
@@ -68,6 +69,9 @@ class Marks(Component):
         self._generation = 0
         self._first_generation = 0
         self._first = self._syncs.staged_mark = nonce % FIRST_LIMIT
+        self.store_ids = StoreIds(store, self.heard, self._first, SPAN)
+        self._forgotten: dict[int, int] = {}  # The own marks that this process has discarded in `forget`.
+        self._reverted_generation = 0  # The latest generation in which this process has handled a reversion.
         self.written = 0  # The mark of the last commit that has requested an fsync.
         self._skipped: deque[range] = deque(maxlen=SKIPS_MAX)
         self._sent_max: dict[NodeId, int] = {}  # By peer, a bound on the marks that this process has sent to it.
@@ -80,10 +84,12 @@ class Marks(Component):
         for table in (self.heard, self._heard_written, self._sent_max):
             placement.drop_former_members(table)
         self._accepted_by.intersection_update(placement.members)
+        self.store_ids.on_view(placement)
         self._first_generation = self._first_generation or view.me.generation
         if saved.cluster != placement.origin:
             saved.cluster, saved.own = placement.origin, {}
             self.heard.clear()
+            self._forgotten.clear()
         elif self._generation == view.me.generation:
             return
         self._generation, self.due_ms = view.me.generation, 0
@@ -108,11 +114,12 @@ class Marks(Component):
             self._heard_written[sender] = generation, written
         return True
 
-    def evidence_for(self, peer: NodeId) -> tuple[Mark | None, Mark | None, int]:
-        """Return the `heard_mark`, `written_mark` and `awaited_generation` of a `Hello` to a peer."""
+    def evidence_for(self, peer: NodeId) -> tuple[Mark | None, Mark | None, int, int, int, int]:
+        """Return the `heard_mark` of a `Hello` to a peer, and its fields from `written_mark` on."""
         heard = Mark(peer, *self.heard[peer]) if peer in self.heard else None
         written = Mark(peer, *self._heard_written[peer]) if peer in self._heard_written else None
-        return heard, written, self.journal.oldest_generation(peer)
+        ids = self.store_ids
+        return heard, written, self.journal.oldest_generation(peer), ids.heard_from(peer), ids.own, self._first
 
     def on_disconnected(self, peer: NodeId) -> None:
         """Remember the last mark that a peer can have heard, because a resumed process repeats the later ones."""
@@ -145,8 +152,21 @@ class Marks(Component):
 
     def is_lost(self, mark: Mark | None) -> bool:
         """Return True if a peer has heard a mark that this store lacks, unless this process knows that it is old."""
-        me, own = self._placement.view.me, self._saved.own
-        if mark is None or mark.node != me.id or self._placement.view.old_copy >= me.generation:
+        return self._placement.view.old_copy < self._generation and self._lacks(mark, self._saved.own)
+
+    def is_reverted(self, hello: Hello) -> bool:
+        """Return True if this store lacks a mark that it has made itself, and `on_reverted` has not handled that."""
+        is_unhandled = self._reverted_generation < self._generation and self.store_ids.is_own(hello.heard_store_id)
+        return is_unhandled and self._lacks(hello.heard_mark, self._forgotten | self._saved.own)
+
+    def on_reverted(self) -> None:
+        """Ignore further proofs of this reversion. The commit blocks for its fsync, because new marks replace them."""
+        self._reverted_generation = self._generation
+        self._forgotten.clear()
+        self._store.put(KEY, encode(self._saved), synced=True)
+
+    def _lacks(self, mark: Mark | None, own: dict[int, int]) -> bool:
+        if mark is None or mark.node != self._placement.me:
             return False
         return mark.generation >= min(own) and not 0 <= own.get(mark.generation, -1) - mark.number < SPAN
 
@@ -203,6 +223,7 @@ class Marks(Component):
 
     def forget(self) -> None:
         """Discard the marks of earlier generations, because the node has forfeited all that they could disprove."""
+        self._forgotten |= self._saved.own
         self._saved.own = {each: mark for each, mark in self._saved.own.items() if each == self._generation}
         self._store.put(KEY, encode(self._saved))
 

@@ -13,6 +13,7 @@ from zdynamo.protocol.internal import StoreReverted
 from zdynamo.protocol.peer import Hello
 
 SALT_FACTOR = 0x9E3779B97F4A7C15  # Odd, so that different salts give different actors, and far apart.
+OLD_CAUSES = (RecoveryCause.OLD_DIRECTORY, RecoveryCause.MISSED_JOIN)
 
 
 class Trust:
@@ -28,21 +29,34 @@ class Trust:
         self._dots = dots
         self._random = random
         self._has_resumed = False  # Until the view reports the directory as old.
+        self._is_reverted = False  # From the proof until the partitions recover.
+        self._is_refilling = False  # From then until they have settled.
+        if startup_check.recovery_cause.may_lack_fsynced_data or startup_check.gaps:
+            marks.store_ids.renew()
         self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
         if startup_check.gaps:
             self.forfeit(RecoveryCause.DAMAGED)
 
-    def check(self, peer: NodeId, hello: Hello) -> StoreReverted | None:
+    def check(self, peer: NodeId, hello: Hello, placement: Placement) -> StoreReverted | None:
         """Return the report for the router if a peer's marks prove the store old."""
+        self._marks.store_ids.on_hello(peer, hello, placement)
         if not self._replica.store.durable:  # It reports no marks, so a peer has heard one only in a damaged frame.
             return None
         if self._marks.detect_resumption(peer, hello):
             self._has_resumed = True
             self._dots.actors.clear()  # Their writes are as old as the snapshot.
             self.renew_ids(salt=hello.heard_mark.number if hello.heard_mark else 0)
+        is_reverted = self._marks.is_forked or self._marks.is_reverted(hello)
+        self._is_reverted |= is_reverted
         if self._marks.is_forked:
             return StoreReverted(self._marks.forked_generation)
-        return StoreReverted() if self._marks.is_lost(hello.heard_mark) else None
+        if self._marks.is_lost(hello.heard_mark):
+            return StoreReverted()
+        if is_reverted:  # The store has been forfeited before this proof. Settled partitions must recover again.
+            if not all(each.cause.may_lack_fsynced_data for each in self._replica.partitions.values() if each.owned):
+                return StoreReverted(placement.view.me.generation)
+            self._require_intact_sources(placement, has_forfeited=True)
+        return None
 
     def renew_ids(self, salt: int) -> None:
         """Draw a new actor and new voter IDs, because a resumed process would repeat those of its first run.
@@ -56,6 +70,9 @@ class Trust:
         """Apply a view. Return the cause if all owned partitions must now recover, or else NONE."""
         self._startup_check.record_generation(placement.view.me.generation)
         has_missed_join = 0 < self._replica.partitions.layout < placement.view.missed_join
+        self._is_refilling = self._is_refilling and any(
+            each.intact_needed and not each.is_settled for each in self._replica.partitions.values()
+        )
         cause = RecoveryCause.NONE
         if before is None or before.layout != placement.layout:
             cause = self._replica.adopt(placement, before)
@@ -70,7 +87,7 @@ class Trust:
         if has_missed_join:
             cause = RecoveryCause.MISSED_JOIN
             self.forfeit(cause)
-        self._require_intact_sources(placement)
+        self._require_intact_sources(placement, has_forfeited=cause in OLD_CAUSES)
         return cause
 
     def _quarantine_owned(self, cause: RecoveryCause) -> None:
@@ -79,16 +96,22 @@ class Trust:
             if partition.owned:
                 partition.quarantine(partition.round, cause)
 
-    def _require_intact_sources(self, placement: Placement) -> None:
-        """Keep lost or damaged partitions from counting in strict reads, until intact owners have refilled them.
+    def _require_intact_sources(self, placement: Placement, *, has_forfeited: bool) -> None:
+        """Keep lost, damaged or reverted partitions out of strict reads, until intact owners have refilled them.
 
-        A sole owner starts with a damaged store only after an operator has consented to the loss.
+        A sole owner starts with a damaged store only after an operator has consented to the loss. A reverted store may
+        have an old layout, so the rule also covers the partitions that it finds its own during the recovery.
         """
+        if self._is_reverted and has_forfeited:
+            self._is_reverted = False
+            self._is_refilling = True
+            self._marks.on_reverted()
         for partition in self._replica.partitions.values():
             if not partition.owned or partition.is_settled:
                 continue
             owners = len(placement.readers[partition.number])
-            if partition.cause.has_lost_store or (partition.gaps and owners > 1):
+            is_reverted = self._is_refilling and partition.number in placement.read_here
+            if partition.cause.has_lost_store or ((partition.gaps or is_reverted) and owners > 1):
                 partition.require_intact(overlapping(owners, max(2, self._replica.buckets.w_min)))
 
     def forfeit(self, cause: RecoveryCause, *, only: Forfeit = Forfeit.STORE) -> None:

@@ -1,0 +1,133 @@
+"""Strict reads fail while so many owners were reverted to snapshots that an acknowledged write may be missing."""
+
+import pytest
+from support.reversions import durable_cluster, old_copies
+from support.scenarios import accept_loss
+
+from zdynamo.core.recovery_causes import LOSS_REMEDIES
+from zdynamo.errors import QuorumNotMet
+from zdynamo.simulation.disk import Disk
+from zdynamo.simulation.memory_snapshot import copy_process
+
+
+def with_missed_write(take_snapshot):
+    """Return a cluster, the owners of "k" and snapshots of the first two, which alone have stored "new" since.
+
+    The fourth node has heard their later marks.
+    """
+    sim = durable_cluster(nodes=4)
+    sim.simulation.tick_ms = 10
+    owners = sim.owners("k")
+    sim.client().put("k", "old", w=3)
+    sim.stop(owners[2])
+    snapshots = {name: take_snapshot(sim, name) for name in owners[:2]}
+    sim.client().put("k", "new")
+    sim.run(2_500)
+    return sim, owners, snapshots
+
+
+def of_disk(sim, name):
+    return sim.simulation.disks[name].copy(snapshot=True)
+
+
+def before_restart(sim, name, restarts=1):
+    sim.stop(name)
+    snapshot = of_disk(sim, name)
+    for _ in range(restarts):
+        sim.simulation.kill(name)
+        sim.start(name)
+        sim.run(1_200)
+    return snapshot
+
+
+def before_three_restarts(sim, name):
+    return before_restart(sim, name, restarts=3)
+
+
+def of_files(sim, name):
+    return sim.simulation.disks[name].copy()
+
+
+def with_memory(sim, name):
+    sim.run_until(lambda: copy_process(sim.simulation.nodes[name]) is not None)
+    return copy_process(sim.simulation.nodes[name])
+
+
+def restart(sim, owners, snapshots):
+    """Restart the nodes from their snapshots together, start the stopped owners, and let all recover."""
+    simulation = sim.simulation
+    for name in snapshots:
+        simulation.kill(name)
+    for name, snapshot in snapshots.items():
+        if isinstance(snapshot, Disk):
+            simulation.disks[name] = snapshot
+        else:
+            simulation.resume_snapshot(snapshot)
+    for name in owners:
+        if name not in simulation.nodes:
+            simulation.start(name, *sorted(simulation.disks.keys() - {name}))
+    sim.run(3_000)
+
+
+SLOW_SNAPSHOTS = (before_restart, before_three_restarts, of_files, with_memory)
+SNAPSHOTS = [of_disk, *(pytest.param(each, marks=pytest.mark.slow) for each in SLOW_SNAPSHOTS)]
+
+
+@pytest.mark.parametrize("take_snapshot", SNAPSHOTS)
+def test_reads_fail_after_two_owners_were_reverted_until_the_loss_is_accepted(take_snapshot):
+    sim, owners, snapshots = with_missed_write(take_snapshot)
+
+    restart(sim, owners, snapshots)
+
+    for name in owners:
+        with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+            sim.client(via=name).get("k")
+    sim.client().put("other", 1)
+    accept_loss(sim.simulation)
+    restart(sim, owners, {name: sim.simulation.disks[name] for name in snapshots})
+    assert sim.client().get("k").value == "old"
+
+
+@pytest.mark.parametrize("take_snapshot", SNAPSHOTS)
+def test_one_reverted_owner_needs_no_operator(take_snapshot):
+    sim, owners, snapshots = with_missed_write(take_snapshot)
+
+    restart(sim, owners, {owners[0]: snapshots[owners[0]]})
+    sim.stop(owners[1])
+
+    assert sim.client().get("k").value == "new"
+
+
+@pytest.mark.slow
+def test_reads_fail_after_one_owner_was_reverted_and_the_other_started_empty():
+    sim, owners, snapshots = with_missed_write(of_disk)
+
+    restart(sim, owners, snapshots | {owners[1]: Disk()})
+
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.slow
+def test_reads_fail_once_a_late_member_proves_that_two_copies_are_old():
+    sim, owners, snapshots = with_missed_write(of_files)
+    (witness,) = sim.simulation.disks.keys() - set(owners)
+    sim.stop(witness)
+    restart(sim, owners, snapshots)
+
+    sim.start(witness)
+    sim.run(3_000)
+
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.parametrize("stand_in", ["empty", pytest.param("copy", marks=pytest.mark.slow)])
+def test_volumes_that_return_together_are_not_taken_for_snapshots(stand_in):
+    sim, owners, copies = with_missed_write(of_files)
+    volumes = {name: sim.simulation.disks[name] for name in copies}
+    restart(sim, owners, copies if stand_in == "copy" else {name: Disk() for name in copies})
+
+    restart(sim, owners, volumes)
+
+    assert (sim.client().get("k").value, old_copies(sim)) == ("new", set(volumes))

@@ -1,0 +1,70 @@
+"""Store IDs, which tell a reverted store from a volume that returns. Both lack the marks that peers have heard.
+
+A snapshot has the ID of the store that made those marks, so it has lost writes that this store acknowledged. A volume
+that returns has all of its own writes: the marks are those of the empty store, backup or copy that stood in for it.
+
+A `Hello` announces the sender's store ID together with the first mark of its process. The peer returns the ID that
+belongs to the mark that it has heard. A process of 0.13 announces none, so its marks identify no store.
+"""
+
+from msgspec import Struct
+from msgspec.msgpack import encode
+
+from zdynamo.core.replica.journal import Heard
+from zdynamo.core.ring.placement import Placement
+from zdynamo.core.store import OWN_KEYS, Store, load_state
+from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import Hello
+
+KEY = OWN_KEYS + b"store-ids"
+
+
+class _SavedIds(Struct, array_like=True):
+    own: int = 0
+    peers: dict[NodeId, dict[int, int]] = {}  # By first mark, for the process that was heard and for the latest one.
+
+
+class StoreIds:
+    """The ID of this store, and those of its peers' stores."""
+
+    def __init__(self, store: Store, heard: Heard, first_mark: int, span: int) -> None:
+        """The caller keeps `heard` current. The marks of a process exceed its first mark by less than `span`."""
+        self._store = store
+        self._heard = heard
+        self._span = span
+        self._first_mark = first_mark
+        self._saved = load_state(store, KEY, _SavedIds)
+        self._at_start = self._saved.own = self._saved.own or first_mark
+
+    @property
+    def own(self) -> int:
+        return self._saved.own
+
+    def renew(self) -> None:
+        """Take a new ID, because this store is a copy, a backup or a salvage, whose original may return."""
+        self._saved.own = self._first_mark
+
+    def is_own(self, store_id: int) -> bool:
+        """Return True for the ID of this store, or of the original from which this process found it copied."""
+        return store_id in (self.own, self._at_start)
+
+    def heard_from(self, peer: NodeId) -> int:
+        """Return the ID of the store that made the peer's heard mark, or 0 if it is unknown."""
+        return next(iter(self._heard_process(peer).values()), 0)
+
+    def on_hello(self, peer: NodeId, hello: Hello, placement: Placement) -> None:
+        self._saved.peers[peer] = self._heard_process(peer) | {hello.first_mark: hello.store_id}
+        if peer in placement.members:
+            self._stage()
+
+    def on_view(self, placement: Placement) -> None:
+        placement.drop_former_members(self._saved.peers)
+        self._stage()
+
+    def _heard_process(self, peer: NodeId) -> dict[int, int]:
+        _, mark = self._heard.get(peer, (0, 0))
+        return {first: each for first, each in self._saved.peers.get(peer, {}).items() if 0 < mark - first < self._span}
+
+    def _stage(self) -> None:
+        if self._store.disk_space != "none" and (row := encode(self._saved)) != self._store.get(KEY):
+            self._store.put(KEY, row)
