@@ -25,6 +25,7 @@ from zdynamo.protocol.client import (
     FinalizeUpgrade,
     Get,
     GetDigest,
+    GetKeys,
     ListKeys,
     MeasureBuckets,
     Modify,
@@ -40,6 +41,7 @@ from zdynamo.protocol.client import (
     SampleTraffic,
     SurveyKeys,
     Touch,
+    WriteKeys,
 )
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.server.auth import ALLOWED_MAX, Authorizer
@@ -54,6 +56,8 @@ REQUESTS: dict[type, ClientRequest] = {
     DescribeNode: DescribeNode(ID, ""),
     ListKeys: ListKeys(ID, "", 1, "orders", 0),
     SurveyKeys: SurveyKeys(ID, "", 1, "orders", 0),
+    GetKeys: GetKeys(ID, "", 1, "orders", (b"k",)),
+    WriteKeys: WriteKeys(ID, "", 1, "orders", (b"k",), "delete"),
     PollChanges: PollChanges(ID, "", "orders", b"k", False, ID, 0, 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
@@ -77,8 +81,8 @@ REQUESTS: dict[type, ClientRequest] = {
     ReadCheckpoint: ReadCheckpoint(ID, "", "nightly", "000012.sst", 0),
 }
 LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets, ReadSlowLog}
-READING = LOOKING | {SampleTraffic, Get, GetDigest, ListKeys, SurveyKeys, Explain, PollChanges}
-WRITING = READING | {Put, Delete, Touch, Mutate, Modify}
+READING = LOOKING | {SampleTraffic, Get, GetDigest, GetKeys, ListKeys, SurveyKeys, Explain, PollChanges}
+WRITING = READING | {Put, Delete, Touch, Mutate, Modify, WriteKeys}
 
 
 def shown(text: str) -> bytes:

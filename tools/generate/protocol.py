@@ -51,7 +51,9 @@ from zdynamo.protocol.client import (
     Found,
     Get,
     GetDigest,
+    GetKeys,
     KeysListed,
+    KeysServed,
     KeysSurveyed,
     ListKeys,
     MeasureBuckets,
@@ -89,6 +91,7 @@ from zdynamo.protocol.client import (
     TrafficCount,
     TrafficSampled,
     Vote,
+    WriteKeys,
     WrongType,
 )
 from zdynamo.protocol.cluster import (
@@ -111,10 +114,14 @@ ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
 SCHEMA = ROOT / "docs" / "admin-messages.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
-SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in ("cluster", "statistics", "admin", "client")]
+MODULES = ("cluster", "statistics", "admin", "diagnostics", "client")
+SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in MODULES]
 # The messages that every client needs. `SCHEMA` describes the others.
-DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, DescribeCluster, ListKeys, SurveyKeys, GetDigest, PollChanges)
-DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Topology, KeysListed, KeysSurveyed, Vote, Changes)
+DATA_REQUESTS = (
+    Get, Put, Delete, Touch, Mutate, Modify, GetKeys, WriteKeys, DescribeCluster, ListKeys, SurveyKeys, GetDigest,
+    PollChanges,
+)  # fmt: skip
+DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, KeysServed, Topology, KeysListed, KeysSurveyed, Vote, Changes)
 ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
@@ -186,6 +193,8 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("convert the placement", ConvertPlacement(ID, "")),
     ("finalize an upgrade", FinalizeUpgrade(ID, "", 2)),
     ("wait for changes under a prefix", PollChanges(ID, "c1", "default", b"cart:", True, ID, 7, 5000)),
+    ("a chunk of gets", GetKeys(ID, "c1", 5000, "default", (b"a", b"b"))),
+    ("a chunk of puts", WriteKeys(ID, "c1", 5000, "default", (b"a",), "put", (b"v",), ("",), issued_ms=ISSUED_MS)),
 ]  # fmt: skip
 MEMBER = MemberRecord(
     A, 7, "a", 3, B, 1_800_000_000_000, Addresses("h:7400", "h:7401", "h:7402", "h:7403"), "rack-1", 1
@@ -254,6 +263,7 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("the conversion has started", ConversionStarted(ID)),
     ("finalizing has started", FinalizeStarted(ID)),
     ("a changed key", Changes(ID, 8, (b"cart:7",), False, 2, ISSUED_MS)),
+    ("a chunk with an undecided key", KeysServed(ID, (Done(ID, CONTEXT), None))),
 ]  # fmt: skip
 
 

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from zdynamo.core.durations import DurationRecorder
 from zdynamo.protocol import client
 from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX
-from zdynamo.protocol.request_types import DATA_REQUESTS, OUTCOME_NAMES, REQUEST_TYPES
+from zdynamo.protocol.request_types import CHUNK_REQUESTS, DATA_REQUESTS, OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.statistics import RequestCounts
 
 UNTIMED = ("overloaded", "refused")  # Immediate rejections would make a failing node look fast.
@@ -73,7 +73,8 @@ class RequestStatistics:
                 waiting[request.request] = kinds[kind], began_us, is_counted, request.bucket, request.key, waited_ms
             elif kind in kinds:
                 tally = self._tally_of(request)
-                waiting[request.request] = tally, began_us, False, request.bucket, request.prefix, waited_ms
+                key = request.keys[0] if kind in CHUNK_REQUESTS else request.prefix
+                waiting[request.request] = tally, began_us, False, request.bucket, key, waited_ms
         while len(waiting) > WAITING_MAX:
             del waiting[next(iter(waiting))]
 
