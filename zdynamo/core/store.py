@@ -1,7 +1,7 @@
 """The interface between the core and a storage engine."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Literal, Protocol, TypeVar
 
 from msgspec import Struct, msgpack
@@ -114,6 +114,15 @@ class Store(Protocol):
 
         A scan that pauses ends with `(position, None)`. It has read up to and including that position, which is in the
         range but need not be a stored key.
+        """
+        ...
+
+    def scan_partitions(
+        self, partitions: Sequence[int], start: bytes, end: bytes, *, may_pause: bool
+    ) -> Iterator[tuple[bytes, bytes | None]]:
+        """Like a `scan` of the same range in each of these ascending partitions, whose prefix the bounds omit.
+
+        If it `may_pause`, it does so like `scan_page`, but only within a run of deleted keys.
         """
         ...
 

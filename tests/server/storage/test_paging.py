@@ -120,3 +120,27 @@ def test_a_scan_that_finds_no_window_narrow_enough_still_returns_every_key(store
         pairs, _ = read_pages(store, START, END, reverse=reverse)
 
         assert pairs == [(kept, b"v")]
+
+
+@pytest.mark.parametrize("may_pause", [False, True])
+def test_a_scan_of_partitions_crosses_deleted_runs_and_includes_staged_changes(store, may_pause):
+    keys = [
+        bytes((0, partition)) + b"%b%03d" % (name, number)
+        for partition in range(5)
+        for name in (b"a", b"b", b"c")
+        for number in range(4 * SKIPS_MIN)
+    ]
+    model = {key: b"v" for key in keys if key.endswith((b"001", b"050")) and key[1] != 1}
+    fill(store, keys, kept=model)
+    store.delete(b"\0\3b001")
+    del model[b"\0\3b001"]
+    for key in (b"\0\0b020", b"\0\2b020", b"\0\3c020", b"\0\4b999"):
+        store.put(key, b"staged")
+        model[key] = b"staged"
+
+    pairs = list(store.scan_partitions([0, 1, 3, 4], b"b", b"c", may_pause=may_pause))
+
+    paused_at = pairs.pop()[0] if pairs[-1][1] is None else None
+    expected = sorted(pair for pair in model.items() if pair[0][1] != 2 and pair[0][2:3] == b"b")
+    assert (paused_at is not None) == may_pause
+    assert pairs == [pair for pair in expected if paused_at is None or pair[0] <= paused_at]

@@ -197,7 +197,14 @@ def test_no_kind_of_read_mistakes_a_damaged_block_for_absent_keys(tmp_path):
     invert_byte(sorted(folder.glob("*.sst"))[1], 40_000)
 
     with opened(folder) as store:
-        for find in (store.get, store.seeker(), lambda key: list(store.scan_page(key, key + b"\0", reverse=False))):
+        for find in (
+            store.get,
+            store.seeker(),
+            lambda key: list(store.scan_page(key, key + b"\0", reverse=False)),
+            lambda key: list(
+                store.scan_partitions([int.from_bytes(key[:2])], key[2:], key[2:] + b"\0", may_pause=False)
+            ),
+        ):
             with pytest.raises(StoreDamaged, match="cannot be read"):
                 list(map(find, LIVE))
 

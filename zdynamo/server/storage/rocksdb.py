@@ -8,7 +8,7 @@ import contextlib
 import errno
 import shutil
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -22,10 +22,11 @@ from zdynamo.core.replica.startup_check import power_cut_report
 from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY, SalvageBlocked
 from zdynamo.errors import CheckpointFailed, StoreError, StoreFailed
 from zdynamo.protocol.cluster import CheckpointFile
+from zdynamo.protocol.keyspace import PREFIX_BYTES
 from zdynamo.server.storage.compactor import Compactor
 from zdynamo.server.storage.completeness import Replay, check_complete, end_logs_at_tear
 from zdynamo.server.storage.damage import DamagedDirectories, mark_damaged
-from zdynamo.server.storage.reads.paging import PageScan
+from zdynamo.server.storage.reads.paging import SKIPS_MIN, PageScan
 from zdynamo.server.storage.reads.reader import Reader
 from zdynamo.server.storage.reads.row_cache import row_cache_bytes
 from zdynamo.server.storage.rocksdb_directory import has_files, is_environment_error, open_database
@@ -237,6 +238,28 @@ class RocksStore(StagingStore):
             yield from PageScan(self._database, start, end, self._clock, reverse=reverse).pairs()
         except Exception as error:
             raise self._damaged(error) from None
+
+    def _scan_partitions(
+        self, partitions: Sequence[int], start: bytes, end: bytes, *, may_pause: bool
+    ) -> Iterator[tuple[bytes, bytes | None]]:
+        """Share one iterator. It has no bound, so a run of deleted keys is left to a scan of one partition."""
+        options = ReadOptions()
+        options.set_max_skippable_internal_keys(SKIPS_MIN)
+        pairs = self._database.iter(options)
+        for partition in partitions:
+            prefix = partition.to_bytes(PREFIX_BYTES)
+            first, bound, last = prefix + start, prefix + end, b""
+            pairs.seek(first)
+            while (key := pairs.key()) and key < bound:
+                yield key, pairs.value()
+                last = key
+                pairs.next()
+            if key is None:  # The iterator has given up, has met a read error, or is at the end of the store.
+                first = last + b"\0" if last else first
+                for pair in self._scan_page(first, bound, reverse=False) if may_pause else self._scan(first, bound):
+                    yield pair
+                    if pair[1] is None:
+                        return
 
     def _read_range(
         self, start: bytes, end: bytes, damaged: Callable[[Exception], Exception]

@@ -2,13 +2,14 @@
 
 from abc import ABC, abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import merge
 from operator import itemgetter
 from typing import TypeVar
 
 from zdynamo.core.durability.schedule import SyncSchedule
 from zdynamo.core.store import KEYS_END, OWN_KEYS, CompactionStatus, DamagedStores, DiskSpace
+from zdynamo.protocol.keyspace import PREFIX_BYTES
 
 Stored = TypeVar("Stored", bytes, bytes | None)
 
@@ -42,6 +43,14 @@ class StagingStore(ABC):
     def _scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
         """Like `Store.scan_page`, for the committed pairs."""
 
+    def _scan_partitions(
+        self, partitions: Sequence[int], start: bytes, end: bytes, *, may_pause: bool
+    ) -> Iterator[tuple[bytes, bytes | None]]:
+        """Like `Store.scan_partitions`, for the committed pairs."""
+        for partition in partitions:
+            prefix = partition.to_bytes(PREFIX_BYTES)
+            yield from self._scan(prefix + start, prefix + end)
+
     def get(self, key: bytes) -> bytes | None:
         return self._staged[key] if key in self._staged else self._get(key)
 
@@ -69,14 +78,18 @@ class StagingStore(ABC):
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the pairs in [start, end) in key order, including the changes staged so far."""
-        return self._with_staged(self._scan(start, end), start, end, reverse=False)
+        return self._with_staged(self._scan(start, end), [key for key in self._staged if start <= key < end])
 
     def scan_page(self, start: bytes, end: bytes, *, reverse: bool) -> Iterator[tuple[bytes, bytes | None]]:
-        committed = self._scan_page(start, end, reverse=reverse)
-        for key, value in self._with_staged(committed, start, end, reverse=reverse):
-            yield key, value
-            if value is None:
-                return
+        staged = [key for key in self._staged if start <= key < end]
+        return self._with_staged(self._scan_page(start, end, reverse=reverse), staged, reverse=reverse)
+
+    def scan_partitions(
+        self, partitions: Sequence[int], start: bytes, end: bytes, *, may_pause: bool
+    ) -> Iterator[tuple[bytes, bytes | None]]:
+        in_range = [key for key in self._staged if start <= key[PREFIX_BYTES:] < end]
+        staged = [key for key in in_range if int.from_bytes(key[:PREFIX_BYTES]) in partitions]
+        return self._with_staged(self._scan_partitions(partitions, start, end, may_pause=may_pause), staged)
 
     def scrub(self, start: bytes, *, is_replicated: bool, down: str = "") -> Iterator[tuple[bytes, bytes]]:
         return self._scan(start, KEYS_END)
@@ -85,13 +98,19 @@ class StagingStore(ABC):
         return next(self.scan(b"", OWN_KEYS), None) is not None
 
     def _with_staged(
-        self, committed: Iterator[tuple[bytes, Stored]], start: bytes, end: bytes, *, reverse: bool
+        self, committed: Iterator[tuple[bytes, Stored]], keys: list[bytes], *, reverse: bool = False
     ) -> Iterator[tuple[bytes, Stored]]:
-        """Apply the staged changes to a scan. The merge is stable, so a pause follows a staged pair with its key."""
-        keys = sorted((key for key in self._staged if start <= key < end), reverse=reverse)
+        """Apply the staged changes of some keys to a scan. The merge is stable, so a pause follows its key's pair."""
         if not keys:
             return committed
-        changed = {key: self._staged[key] for key in keys}
+        changed = {key: self._staged[key] for key in sorted(keys, reverse=reverse)}
         added = ((key, value) for key, value in changed.items() if value is not None)
         kept = ((key, value) for key, value in committed if key not in changed or value is None)
-        return merge(added, kept, key=itemgetter(0), reverse=reverse)
+        return _until_pause(merge(added, kept, key=itemgetter(0), reverse=reverse))
+
+
+def _until_pause(pairs: Iterator[tuple[bytes, Stored]]) -> Iterator[tuple[bytes, Stored]]:
+    for key, value in pairs:
+        yield key, value
+        if value is None:
+            return
