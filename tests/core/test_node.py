@@ -20,6 +20,7 @@ from zdynamo.core.events import (
     ToRouter,
     ViewChanged,
 )
+from zdynamo.core.listing.comparison import select_prefix
 from zdynamo.core.node import STARTING, STOPPING, Node
 from zdynamo.core.settings import NodeLimits
 from zdynamo.errors import Malformed
@@ -43,6 +44,7 @@ from zdynamo.protocol.internal import PathLost
 from zdynamo.protocol.keyspace import partition_of_storage_key
 from zdynamo.protocol.layouts import Ballot, LayoutAccept, LayoutPrepare, LayoutStatusRequest, LayoutStatusResponse
 from zdynamo.protocol.peer import (
+    CompareSelection,
     FetchReplica,
     Forward,
     Forwarded,
@@ -215,6 +217,7 @@ def test_mutated_peer_frames_never_raise_and_their_effects_can_be_encoded(seed: 
         ListReplica(9, 900, key, key + b"z", 10, 1), FetchPartition(9, number, b"", 1000, 0, 1),
         PartitionPage(9, number, True, 0, records, last=True, layout=1), RoundsRequest(),
         RoundsResponse((0,) * PARTITIONS), SurveyReplica(9, 1, "default", number, b""),
+        CompareSelection(9, 900, 1, select_prefix("default", [number]), {number: 5}, 7),
         ReapAsk(9, number, 1, 0, items), BeginRound(9, number, 1, 1), Reap(9, number, 1, 0, items),
         CompareHashes(9, 1, number, 5), CompareKeys(9, number, 0, (1, 2), b""),
         SwapRecords(9, number, 0, records), CompareRecords(9, number, 1, items), RecordsCompared(9, 1, (0, 7)),

@@ -9,7 +9,7 @@ from support.scenarios import SLOPPY, all_own, cluster
 
 from zdynamo.core.transfer import missing_owners
 from zdynamo.protocol.layouts import LayoutAccept
-from zdynamo.protocol.peer import ListReplica
+from zdynamo.protocol.peer import CompareSelection, ListReplica
 from zdynamo.simulation.availability.quorums import Quorum, has_quorum, hides_bridge
 from zdynamo.simulation.faults import lasting
 from zdynamo.simulation.faults.kinds import KINDS
@@ -109,13 +109,13 @@ def test_only_a_responsive_node_is_counted_on(impair, expected):
     assert coordinators(simulation, "write") == expected
 
 
-def violations_if_withheld(message, fault):
-    """Return the violations of a run whose nodes stop sending a message when the fault begins."""
+def violations_if_withheld(kinds, fault):
+    """Return the violations of a run whose nodes stop sending some messages when the fault begins."""
     broken = RUNS["linearizable"](plan(1, fault), None)
 
     def withhold(sender, messages):
         if broken.faults.log:
-            broken.simulation.withheld = frozenset({message})
+            broken.simulation.withheld = frozenset(kinds)
         return 0
 
     broken.simulation.frame_filters.append(withhold)
@@ -124,14 +124,14 @@ def violations_if_withheld(message, fault):
 
 @pytest.mark.slow
 def test_a_call_that_fails_despite_its_quorum_is_a_violation():
-    violations = violations_if_withheld(ListReplica, "long-kill")
+    violations = violations_if_withheld({ListReplica, CompareSelection}, "long-kill")
 
     assert violations and all(each.promise == "availability" and "listings" in each.what for each in violations)
 
 
 @pytest.mark.slow
 def test_a_change_that_never_finishes_is_a_violation():
-    violations = violations_if_withheld(LayoutAccept, "slow-sync")
+    violations = violations_if_withheld({LayoutAccept}, "slow-sync")
 
     assert violations and all("does not finish" in each.what for each in violations)
 

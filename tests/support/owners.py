@@ -17,7 +17,7 @@ from zdynamo.protocol.client import Absent, Found, Get, Mutate
 from zdynamo.protocol.cluster import Bucket, ClusterBucket, Constants, LayoutMember, MemberView
 from zdynamo.protocol.internal import View
 from zdynamo.protocol.keyspace import HASH_VERSION, storage_key
-from zdynamo.protocol.levels import NEWEST_LEVEL
+from zdynamo.protocol.levels import NEWEST, NEWEST_LEVEL
 from zdynamo.protocol.linearizable import (
     Accept,
     Ballots,
@@ -38,6 +38,8 @@ CATCH_UP = (FetchRegisters, RegisterPage)
 
 class Owners:
     """A cluster with one partition. Node names are letters, and a string of letters is a set of nodes."""
+
+    level = NEWEST
 
     def __init__(self, owners="abc", members="", **limits):
         self.limits = NodeLimits(repair_interval_ms=0, **limits)
@@ -80,7 +82,7 @@ class Owners:
         members = tuple(MemberView(member(each), "down" if each in down else "alive", 0.0) for each in self.names)
         for name in names:
             view = View(1, CLUSTER, Constants(1, 5, HASH_VERSION, 1), member(name), members, self.layout, 0)
-            self._show(name, replace(view, **fields))
+            self._show(name, replace(view, **{"level": self.level, **fields}))
 
     def cut_power(self, name):
         """Restart a node with only the commits that it has fsynced."""

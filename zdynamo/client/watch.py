@@ -24,6 +24,7 @@ from zdynamo.client.values import N, Resolver, V
 from zdynamo.common.system.greenlets import new_queue
 from zdynamo.common.system.uwsgi import allow_threads_for_watch
 from zdynamo.errors import RequestError
+from zdynamo.protocol.client import Found
 
 SLEEP_MS_MAX = 60_000  # Keeps the timeout within the range that every platform accepts.
 
@@ -119,9 +120,11 @@ class BaseWatch(ABC):
                 pid, self._pid = self._pid, 0
                 self._advance(driver)
                 self._pid = pid
-                event = self._watcher.next_event(self._resolver or BucketResolver(driver, self._scope.bucket).fixed())
+                event = self._watcher.next_event()
                 if event is not None:
                     event.value_type = self._client._type
+                    if type(event.response) is Found and len(event.response.siblings) > 1:
+                        event.resolver = self._resolver or BucketResolver(driver, self._scope.bucket).fixed()
                 return event
         except RequestError:
             if self.closed:
@@ -133,6 +136,8 @@ class BaseWatch(ABC):
 
     def _advance(self, driver: Driver) -> None:
         now_ms = self._client._now_ms()
+        if not self._arrivals and self._watcher.awaits_consumer(now_ms):
+            return
         while self._arrivals:
             submission, outcome = self._arrivals.popleft()
             with suppress(RequestError):
@@ -195,6 +200,8 @@ class Watch(BaseWatch, Iterator[AnyEvent[V, N]], Generic[V, N]):
             Unreachable: No node has ever been reached.
         """
         end_at_ms = self._end_at_ms(timeout_ms)
+        if self._watcher.has_events and (event := self._take()):
+            return event
         with self._waking_on_client_close():
             while True:
                 while not self._wake_ups.empty():

@@ -68,7 +68,8 @@ def test_a_page_that_times_out_with_values_is_fetched_once_more_without_them():
 @pytest.mark.parametrize(
     ("bytes_per_ms", "expected"),
     [
-        (50, [FOUND_BYTES_MIN] * 4),
+        (50, [FOUND_BYTES_MIN, 0, 0, 0]),
+        (120, [FOUND_BYTES_MIN] * 4),
         (10**6, [FOUND_BYTES_MIN, 4 * FOUND_BYTES_MIN, 16 * FOUND_BYTES_MIN, FOUND_BYTES_MAX]),
     ],
 )

@@ -8,7 +8,7 @@ from zdynamo.core.durability.held_effects import HELD_BYTES_MAX, HeldEffects
 from zdynamo.core.durability.schedule import SLOW_MS, SyncSchedule
 from zdynamo.core.events import Reply, Send, ToRouter
 from zdynamo.protocol.background import RoundBegun
-from zdynamo.protocol.client import ConditionFailed, Done, KeysListed, KeysSurveyed
+from zdynamo.protocol.client import ConditionFailed, Done, KeysListed, KeysServed, KeysSurveyed
 from zdynamo.protocol.layouts import LayoutStatusResponse
 from zdynamo.protocol.linearizable import RegisterVote
 from zdynamo.protocol.peer import (
@@ -18,6 +18,7 @@ from zdynamo.protocol.peer import (
     ReplicasAgreed,
     ReplicaStored,
     ReplicaSurveyed,
+    SelectionCompared,
     StoreReplica,
 )
 
@@ -63,6 +64,8 @@ def test_an_acknowledgement_waits_for_an_fsync_that_began_after_its_commit(messa
     [
         Send("b", ReplicaListed(1, True, 0, (), b"", True)),
         Send("b", ReplicaSurveyed(1, ())),
+        Send("b", SelectionCompared(1)),
+        Reply(b"client", KeysServed(bytes(16), ())),
         Reply(b"client", KeysListed(bytes(16), (), b"", False)),
         Reply(b"client", KeysSurveyed(bytes(16), ())),
     ],

@@ -48,9 +48,9 @@ def number_of(effects: list[Effect]) -> int:
 
 
 def list_of(node: LoneNode, begun: list[Effect]) -> ReplicaListed:
-    """Return the response of an owner with the same records as this node."""
+    """Return the whole list of an owner with the same records as this node."""
     ((_, wanted), *_) = sent(begun, ListReplica)
-    ((_, listed),) = sent(node.receive("c", wanted), ReplicaListed)  # type: ignore[arg-type]
+    ((_, listed),) = sent(node.receive("c", replace(wanted, known=0)), ReplicaListed)  # type: ignore[arg-type]
     return listed  # type: ignore[return-value]
 
 
@@ -73,7 +73,8 @@ def test_keys_on_which_r_owners_agree_are_listed_in_order() -> None:
     done = node.receive("b", list_of(node, begun))
 
     keys = range_of(b"default", PARTITION)
-    wanted = ListReplica(number_of(begun), 1000, keys.start, keys.end, 1000, 1)
+    root = node.node.replica.partitions[PARTITION].tree.root
+    wanted = ListReplica(number_of(begun), 1000, keys.start, keys.end, 1000, 1, known=root)
     assert begun == [Send("c", wanted), Send("b", wanted)]
     assert done == [Reply(b"client", KeysListed(request_id(1), (one, other), other, more=False))]
     assert node.node.idle

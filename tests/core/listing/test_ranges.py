@@ -30,7 +30,7 @@ def node_with(*names, value=b"v"):
 def begin(node, request):
     """Submit a request, and return the list of an owner that has the node's records."""
     (_, query), _ = sent(node.submit(request), ListReplica)
-    ((_, listed),) = sent(node.receive("c", query), ReplicaListed)
+    ((_, listed),) = sent(node.receive("c", replace(query, known=0)), ReplicaListed)
     return listed
 
 

@@ -4,6 +4,8 @@ import pytest
 from msgspec.structs import replace
 from support.owners import BUCKET, VOTING, Owners
 
+from zdynamo.core.listing.pages import SCAN_BYTES
+from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.protocol.client import (
     GROUP,
     KeysListed,
@@ -13,9 +15,12 @@ from zdynamo.protocol.client import (
     QuorumNotMet,
     Refused,
     SurveyKeys,
+    digest_of_result,
 )
+from zdynamo.protocol.levels import NEWEST, OLDEST
 from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import (
+    CompareSelection,
     Forward,
     Forwarded,
     ListReplica,
@@ -24,10 +29,18 @@ from zdynamo.protocol.peer import (
     ReplicaListed,
     ReplicaRefused,
     ReplicaSurveyed,
+    SelectionCompared,
     SurveyReplica,
 )
 
-LISTING = (*VOTING, ListReplica, ReplicaListed, ReplicaRefused, Ping, Pong)
+EXCHANGE = (CompareSelection, SelectionCompared, ListReplica, ReplicaListed, SurveyReplica, ReplicaSurveyed)
+LISTING = (*VOTING, *EXCHANGE, ReplicaRefused, Ping, Pong)
+
+
+@pytest.fixture(autouse=True, params=[NEWEST, OLDEST], ids=["level 7", "level 6"])
+def level(request, monkeypatch):
+    monkeypatch.setattr(Owners, "level", request.param)
+    return request.param
 
 
 def begin(owners, name, **fields):
@@ -50,7 +63,7 @@ def test_keys_on_which_a_majority_agrees_are_listed_without_a_read():
         owners.run(owners.put("a", b"v", key), "abc")
 
     request = begin(owners, "b")
-    owners.flow("bc", (ListReplica, ReplicaListed))
+    owners.flow("bc", EXCHANGE)
 
     assert owners.response(request) == KeysListed(request.request, (b"x", b"y"), b"y", False)
 
@@ -116,7 +129,7 @@ def test_a_survey_omits_a_partition_with_an_uncommitted_value():
     owners = with_uncommitted_copy()
 
     request = owners.send("a", SurveyKeys(owners.next_id(), "", 5_000, BUCKET, 0))
-    owners.flow("ab", (SurveyReplica, ReplicaSurveyed))
+    owners.flow("ab", EXCHANGE)
 
     assert owners.response(request).partitions == ()
 
@@ -132,7 +145,7 @@ def test_a_survey_omits_a_partition_with_an_uncommitted_tombstone(among):
     owners.copy("a", "b")
 
     request = owners.send(among[0], SurveyKeys(owners.next_id(), "", 5_000, BUCKET, 0))
-    owners.flow(among, (SurveyReplica, ReplicaSurveyed))
+    owners.flow(among, EXCHANGE)
 
     assert (owners.response(request).partitions, unread(owners, among)) == ((), None)
 
@@ -140,7 +153,7 @@ def test_a_survey_omits_a_partition_with_an_uncommitted_tombstone(among):
 def unread(owners, among, **fields):
     """Return the page that these nodes give without any read, or None."""
     request = begin(owners, among[0], found_bytes=10_000, **fields)
-    owners.flow(among, (ListReplica, ReplicaListed))
+    owners.flow(among, EXCHANGE)
     owners.in_flight.clear()
     return owners.response(request)
 
@@ -213,14 +226,15 @@ def test_a_deletion_for_which_a_majority_vouches_needs_no_read():
     assert unread(owners, "ac") is None
 
 
-def test_a_voter_sends_its_entries_only_if_they_differ_from_the_coordinators():
+def test_a_voter_sends_its_entries_only_if_they_differ_from_the_coordinators(level):
     owners = with_earlier_term()
     owners.run(owners.put("a", b"3", b"z"), "ab")
     begin(owners, "a")
 
-    owners.flow("abc", (ListReplica,))
+    owners.flow("abc", (CompareSelection, ListReplica))
 
-    assert {sender: len(message.entries) for sender, _, message in owners.in_flight} == {"b": 0, "c": 2}
+    entries = {sender: each.summaries if level == NEWEST else each.entries for sender, _, each in owners.in_flight}
+    assert {sender: len(each) for sender, each in entries.items()} == {"b": 0, "c": 2}
 
 
 def test_a_page_omits_the_values_that_exceed_its_allowance():
@@ -333,7 +347,7 @@ def test_a_range_does_not_read_the_registers_for_which_a_majority_vouches():
     owners.run(owners.put("a", b"v", b"u/1"), "abc")
 
     request = owners.send("a", ListKeys(owners.next_id(), "", 5_000, BUCKET, GROUP, b"u/", with_values=True))
-    owners.flow("abc", (ListReplica, ReplicaListed))
+    owners.flow("abc", EXCHANGE)
 
     assert [found.siblings[0].value for found in owners.response(request).values] == [b"v"]
 
@@ -342,7 +356,7 @@ def test_a_listing_fails_if_the_read_of_a_key_has_an_unknown_outcome():
     owners = Owners("abc", "abcd")
     owners.run(owners.put("a", b"v"), "ab")
     request = begin(owners, "d")
-    owners.flow("bcd", (ListReplica, ReplicaListed))
+    owners.flow("bcd", EXCHANGE)
 
     while forwards := owners.take("abcd", Forward):
         ((_, owner, forward),) = forwards
@@ -356,8 +370,101 @@ def test_the_reads_of_listings_count_towards_the_bytes_in_flight():
     owners.run(owners.put("a", bytes(1_000)), "ab")  # Node c disagrees, so each listing must read the key.
 
     requests = [begin(owners, "a") for _ in range(3)]
-    owners.flow("ac", (ListReplica, ReplicaListed))
+    owners.flow("ac", EXCHANGE)
     owners.flow("ac", LISTING)
 
     assert [type(owners.response(each)) for each in requests] == [KeysListed, KeysListed, Overloaded]
     assert not any(owners.nodes["a"].in_progress().values())
+
+
+@pytest.mark.parametrize("among", ["ab", "ba", "dab"])
+def test_voters_with_different_values_of_a_key_do_not_confirm_it(among):
+    owners = Owners("abc", "abcd")
+    owners.run(owners.put("a", b"old"), "abc")
+    before = unread(owners, among)
+    owners.run(owners.put("a", b"new"), "ac")
+
+    assert (before.keys, unread(owners, among)) == ((b"k",), None)
+
+
+@pytest.mark.parametrize("among", ["abc", "cba"])
+def test_one_doubtful_key_is_read_alone(among):
+    owners = Owners()
+    for key in (b"1", b"2", b"3"):
+        owners.run(owners.put("a", b"old", key), "abc")
+    owners.run(owners.put("a", b"new", b"2"), "ab")
+
+    request = begin(owners, among[0], found_bytes=10_000)
+    owners.flow("ac", EXCHANGE)
+    owners.flow(among, LISTING)
+
+    assert values_of(owners.response(request)) == {b"1": b"old", b"2": b"new", b"3": b"old"}
+    assert owners.nodes[among[0]].counters["linearizable.listed"] == 2
+
+
+def test_a_page_has_no_digest_for_a_key_that_it_has_read():
+    owners = with_earlier_term()
+    owners.run(owners.put("a", b"new", b"y"), "ab")
+
+    request = begin(owners, "c", with_digests=True)
+    owners.flow("ac", EXCHANGE)
+    owners.flow("abc", LISTING)
+
+    assert owners.response(request).digests == (digest_of_result(owners.run(owners.get("a", b"x"), "abc")), 0)
+
+
+@pytest.mark.parametrize(("reverse", "keys"), [(False, (b"u/1", b"u/2")), (True, (b"u/5", b"u/4"))])
+def test_a_page_ends_where_the_list_of_a_voter_with_more_keys_ends(reverse, keys):
+    owners = Owners()
+    owners.layout = replace(owners.layout, buckets=(replace(owners.layout.buckets[0], grouped=True),))
+    owners.adopt("abc")
+    owners.run(owners.put("a", b"v", b"u/3"), "abc")
+    for key in (b"u/1", b"u/2", b"u/4", b"u/5"):
+        owners.run(owners.put("a", b"v", key), "ab")
+    request = ListKeys(owners.next_id(), "", 5_000, BUCKET, GROUP, b"u/", limit=2, reverse=reverse, with_values=True)
+
+    owners.send("c", request)
+    owners.flow("ac", LISTING)
+
+    page = owners.response(request)
+    assert (page.keys, page.last, page.more) == (keys, keys[-1], True)
+
+
+def test_a_page_skips_no_key_that_a_voter_has_left_unread_because_of_its_size():
+    owners = Owners()
+    owners.run(owners.put("a", b"v", b"3"), "abc")
+    owners.run(owners.put("a", bytes(SCAN_BYTES), b"1"), "ab")
+    owners.run(owners.put("a", b"v", b"2"), "ab")
+
+    page = listed(owners, "ca")
+
+    assert (page.keys, page.more) == ((b"1",), True)
+
+
+def test_a_voter_whose_partition_enters_quarantine_does_not_count():
+    owners = with_earlier_term()
+
+    owners.nodes["b"].replica.partitions[0].quarantine(0, RecoveryCause.OLD_DIRECTORY)
+
+    assert (unread(owners, "ab"), unread(owners, "ac").keys) == (None, (b"x", b"y"))
+
+
+def test_a_voter_that_waits_for_its_peers_responds_only_afterwards():
+    owners = with_earlier_term()
+    owners.adopt("b", listens=True, is_verified=False)
+    request = begin(owners, "a")
+
+    owners.flow("ab", EXCHANGE)
+    before = owners.response(request)
+    owners.adopt("b")
+    owners.flow("ab", EXCHANGE)
+
+    assert (before, owners.response(request).keys) == (None, (b"x", b"y"))
+
+
+def test_a_voter_with_a_later_layout_does_not_count_even_if_no_partition_has_moved():
+    owners = with_earlier_term()
+    owners.layout = replace(owners.layout, number=owners.layout.number + 1, amendments=1)
+    owners.adopt("b")
+
+    assert (unread(owners, "ab", prefix=b"y"), unread(owners, "ac", prefix=b"y").keys) == (None, (b"y",))

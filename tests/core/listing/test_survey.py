@@ -1,5 +1,7 @@
 """A survey lists a small bucket with one request, and omits every partition that it cannot vouch for."""
 
+from itertools import islice
+
 import pytest
 from msgspec.structs import replace
 from support.nodes import LoneNode, sent
@@ -7,8 +9,10 @@ from support.nodes import LoneNode, sent
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import raw_outcome
 from zdynamo.core.listing.pages import SCAN_BYTES
 from zdynamo.protocol.client import Get, ListKeys, SurveyKeys
+from zdynamo.protocol.keyspace import storage_key
 from zdynamo.protocol.peer import ReplicaSurveyed, SurveyReplica
 from zdynamo.testkit import simulate
 
@@ -27,8 +31,9 @@ def listings(cluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("consistency", ["eventual", "linearizable"])
-def test_a_small_bucket_needs_one_request_per_128_partitions(consistency):
-    cluster = simulate(nodes=5, partitions=256)
+@pytest.mark.parametrize(("nodes", "requests"), [(3, 1), (6, 2)])
+def test_a_small_bucket_needs_one_request_for_all_partitions_of_an_owner(consistency, nodes, requests):
+    cluster = simulate(nodes=nodes, partitions=256)
     db = cluster.client()
     db.create_bucket("small", consistency=consistency)
     keys = [b"%02d" % number for number in range(40)]
@@ -36,11 +41,11 @@ def test_a_small_bucket_needs_one_request_per_128_partitions(consistency):
     cluster.run(500)
     before = listings(cluster)
 
-    assert sorted(db.keys(bucket="small")) == keys
-    assert listings(cluster) - before == 2
+    assert sorted(key for key, _ in db.items(bucket="small")) == keys
+    assert listings(cluster) - before == requests
     with db.watch(prefix="07", bucket="small") as watch:
         assert next(iter(watch)).key == b"07"
-    assert listings(cluster) - before == 2 + 2
+    assert listings(cluster) - before == 2 * requests
 
 
 def test_a_survey_ends_before_the_partition_that_exceeds_its_limit():
@@ -115,13 +120,72 @@ def test_the_values_of_a_page_or_survey_are_the_results_of_gets(kind, settings):
 def test_a_survey_scans_no_more_than_one_page():
     cluster = simulate(nodes=1, partitions=PARTITIONS)
     db = cluster.client()
-    db.put("large", bytes(SCAN_BYTES))
+    keys = [b"large", b"larger"]
+    db.put_many(dict.fromkeys(keys, bytes(SCAN_BYTES)))
 
-    assert omitted_partitions(db) == set(range(cluster.partition("large"), PARTITIONS))
-    assert list(db.keys()) == [b"large"]
+    assert omitted_partitions(db) == set(range(min(map(cluster.partition, keys)), PARTITIONS))
+    assert sorted(db.keys()) == keys
 
 
 def test_a_node_with_another_layout_vouches_for_no_partition():
     effects = LoneNode().receive("b", SurveyReplica(7, layout=2, bucket="default", partition=0, prefix=b""))
 
     assert sent(effects, ReplicaSurveyed) == [("b", ReplicaSurveyed(7, ()))]
+
+
+@pytest.mark.parametrize("consistency", ["eventual", "linearizable"])
+def test_each_survey_continues_where_the_previous_one_has_stopped(consistency, monkeypatch):
+    monkeypatch.setattr("zdynamo.core.listing.comparison.RECORDS_MAX", 16)
+    cluster = simulate(nodes=1, partitions=64)
+    db = cluster.client()
+    db.create_bucket("b", consistency=consistency)
+    values = {b"%02d" % number: number for number in range(40)}
+    db.put_many(values, bucket="b")
+
+    assert {key: found.value for key, found in db.items(bucket="b")} == values
+    assert listings(cluster) == 3
+    with db.watch(prefix="", bucket="b") as watch:
+        assert {event.key: event.value for event in islice(watch, 40)} == values
+    assert listings(cluster) == 3 + 3
+
+
+def test_a_few_values_that_exceed_the_allowance_do_not_stop_a_survey():
+    cluster = simulate(nodes=1, partitions=64)
+    db = cluster.client()
+    db.put_many({f"key{number}": bytes(100_000) for number in range(4)})
+
+    assert (len(list(db.items())), listings(cluster)) == (4, 1)
+
+
+def test_a_node_surveys_partitions_that_it_does_not_own():
+    cluster = simulate(nodes=4, partitions=PARTITIONS)
+    db = cluster.client(via="a")
+    db.put_many({f"key{number}": 1 for number in range(20)})
+    cluster.run(500)
+
+    assert omitted_partitions(db) == set()
+    assert len(list(db.items())) == 20
+
+
+def test_a_partition_whose_owners_are_in_different_reaping_rounds_is_listed_separately():
+    cluster = simulate(partitions=PARTITIONS)
+    db = cluster.client(via="a")
+
+    cluster.simulation.nodes["a"].node.replica.partitions[1].begin_round(1)
+
+    assert omitted_partitions(db) == {1}
+
+
+@pytest.mark.parametrize("kind", [SurveyKeys, ListKeys])
+def test_an_owner_with_the_same_merkle_root_reads_no_record(kind):
+    cluster = simulate(partitions=1)
+    db = cluster.client(via="a")
+    db.put("k", 1)
+    cluster.run(500)
+    for name in "bc":  # Only a read could notice this.
+        cluster.simulation.nodes[name].node.store.delete(storage_key(b"default", b"k", 1, ()))
+
+    page = db._wait(Call(kind(UNSENT, "", 0, "default", 0, found_bytes=999), read=raw_outcome, deadline_ms=5_000))
+
+    assert [key for key, _ in page.found] == [b"k"]
+    assert not db.node_status("a").counters.get("gets")

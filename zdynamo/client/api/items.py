@@ -33,8 +33,9 @@ class ItemListing(Listing, Generic[V]):
         resolver: Resolver[V] | None, deadline_ms: Duration | None,
     ) -> None:  # fmt: skip
         super().__init__(
-            bucket, prefix, after, r, client._within_ms(deadline_ms), with_values=True, now_ms=client._now_ms
-        )
+            bucket, prefix, after, r, client._within_ms(deadline_ms), with_values=True, now_ms=client._now_ms,
+            known_topology=client._known_topology,
+        )  # fmt: skip
         self._get = partial(make_get, bucket=bucket, r=r, pr=r)  # As in the listing, `r` counts only owners.
         decode = value_of_key if client._type is None else client._type.value_of
         self._decode = partial(decode, resolver=resolver or BucketResolver(client._driver(), bucket))

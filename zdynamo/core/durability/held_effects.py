@@ -31,7 +31,7 @@ NEVER_HELD = frozenset((
     peer.Hello, peer.Refusal, peer.Ping, peer.Pong, peer.Table, peer.IndirectPing, peer.IndirectPong,
     internal.PathLost, internal.LayoutOutdated, internal.StoreReverted, *get_args(layouts.PaxosMessage),
     peer.FetchReplica, peer.FetchReplicas, peer.ListReplica, peer.Forward, peer.Inspect, peer.ReplicaRefused,
-    background.FetchJournal, background.JournalPage,
+    peer.CompareSelection, background.FetchJournal, background.JournalPage,
     client.Refused, client.Overloaded, client.QuorumNotMet, client.OutcomeUnknown,
 ))  # fmt: skip
 # These show clients and `/healthz` that the node works, so they wait only for a hung disk.
@@ -41,7 +41,7 @@ ACKNOWLEDGEMENTS = frozenset((peer.ReplicaStored, peer.ReplicasAgreed, client.Do
 # These may reveal any key, but acknowledge no ordinary write.
 REPORTS = frozenset((
     *get_args(client.ClientAnswer | layouts.LayoutMessage | internal.MembershipMessage),
-    peer.ReplicaListed, peer.Inspected, linearizable.NotVoting, linearizable.LeaseReport,
+    peer.ReplicaListed, peer.SelectionCompared, peer.Inspected, linearizable.NotVoting, linearizable.LeaseReport,
 )) - ACKNOWLEDGEMENTS  # fmt: skip
 
 

@@ -1,6 +1,6 @@
 """Key ranges, and the page of keys that one replica lists from its store."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import pairwise, starmap
 from typing import Generic, NamedTuple, TypeVar
 
@@ -88,6 +88,11 @@ def read_page(
 def is_hidden(key: bytes, placement: Placement) -> bool:
     """Return True for a record in the wrong partition, which no listing includes until `Relocation` has moved it."""
     return GROUP_END in key and placement.is_misplaced(key)
+
+
+def without_hidden(keys: Iterable[bytes], placement: Placement) -> list[bytes]:
+    """Return the keys that are not hidden. Most have no slash, and need no call."""
+    return [key for key in keys if GROUP_END[0] not in key or not is_hidden(key, placement)]
 
 
 def is_valid_page(message: ReplicaListed, range: KeyRange, limit: int) -> bool:

@@ -1,132 +1,157 @@
-"""Lists the keys of a linearizable bucket, one page of one partition at a time.
+"""Reads many keys of a linearizable bucket without proposals: the conditions of its comparisons, and its pages.
 
-A majority of voters return every register in a range, under the same layout. If they all vouch for the same register
-(`replica/votes.py`), it is committed, and its value or its deletion needs no read. Any other key is confirmed with a
-linearizable read, which also rewrites a register of an earlier term and commits an expiry. `docs/design/internals.md`
-has the proof, under "Linearizable listings".
+A register is committed if a majority of the voters has it and vouches for it (`replica/votes.py`), so its value or its
+deletion needs no read. `docs/design/internals.md` has the proof, under "Linearizable reads of many keys".
 
-As in a direct read, the other voters normally respond with only a digest, and so need not decode their registers.
-
-Unlike a get, a listing does not end the term of a failed proposer, so an interrupted overwrite can still take effect
-afterwards.
+A page confirms any other key with a linearizable read, which also rewrites a register of an earlier term and commits
+an expiry. Unlike a get, it does not end the term of a failed proposer, so an interrupted overwrite can still take
+effect afterwards.
 """
 
 from collections.abc import Iterable
+from functools import partial
+from itertools import chain, compress, repeat
+from math import inf
+from operator import attrgetter, itemgetter, lt, not_, rshift
+from typing import cast
 
-from msgspec import DecodeError, msgpack
+from xxhash import xxh3_64_intdigest
 
-from zdynamo.core.events import Effect, Send
-from zdynamo.core.linearizable import commands
-from zdynamo.core.linearizable.requests import NO_QUORUMS
-from zdynamo.core.listing.base import DOUBTFUL, Entries, Listing, Listings
-from zdynamo.core.listing.pages import KeyRange, is_hidden, read_page
-from zdynamo.core.pending import answer
-from zdynamo.core.records.record import decode_stored, digest_of
-from zdynamo.core.records.register import Header, decode_register, header_in
+from zdynamo.core.context import NodeContext
+from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.coordinator.dispatch import Route
+from zdynamo.core.events import Effect
+from zdynamo.core.linearizable.commands import read
+from zdynamo.core.listing.base import Listing, Listings
+from zdynamo.core.listing.comparison import Comparison, Comparisons, Rows, partitions_of
+from zdynamo.core.listing.pages import SCAN_BYTES, without_hidden
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.register import SEQUENCE_BITS, Envelope, Register, decode_header, decode_payload, envelopes_of
 from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
-from zdynamo.errors import Malformed
-from zdynamo.protocol.client import Absent, Found, ListKeys, Refused, SurveyKeys
+from zdynamo.protocol.client import Found, digest_of_result
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.peer import ListReplica, ReplicaListed, ReplicaRefused
+from zdynamo.protocol.keyspace import PREFIX_BYTES, group_partition
+from zdynamo.protocol.peer import Selection
+
+NO_TERM = 0  # The term in the summary of a register that needs a proposal. Real terms begin at 1.
+
+
+def has_majorities(nodes: set[NodeId], partition: int, placement: Placement) -> bool:
+    """Return True if the nodes include a majority of the voters, and during a move also one of the new voters."""
+    return all(is_majority(nodes, each) for each in placement.ring.voting_sets(partition))
+
+
+class RegisterComparisons(Comparisons):
+    """The comparisons of linearizable buckets. A voter's epoch is the first term for which it vouches."""
+
+    def _epochs(self, selection: Selection) -> dict[int, int]:
+        """For a list of keys, vouch only from the promised term on, as in a direct read."""
+        votes = self._replica.votes
+        voting = votes.voting_in(selection.partitions, self._placement)
+        states = map(attrgetter("state"), map(self._partitions.__getitem__, voting))
+        voting = list(compress(voting, map("quarantining".__ne__, states)))
+        return dict(
+            zip(voting, votes.promises(voting) if selection.keys else votes.first_vouched_terms(voting), strict=True)
+        )
+
+    def _digests(self, partitions: list[int]) -> dict[int, int | None]:
+        trees = map(attrgetter("tree"), map(self._partitions.__getitem__, partitions))
+        return dict(zip(partitions, map(getattr, trees, repeat("register_digest"), repeat(None)), strict=True))
+
+    def _summarize(self, comparison: Comparison, rows: Rows) -> None:
+        """Summarize all registers from their envelopes. Only a list of keys needs the contents of tombstones."""
+        records = list(map(itemgetter(slice(BIRTH_BYTES, None)), rows.values()))
+        envelopes = envelopes_of(records)
+        terms = map(rshift, map(attrgetter("dot.stamp"), envelopes), repeat(SEQUENCE_BITS))
+        have_values = list(map(not_, map(attrgetter("is_tombstone"), envelopes)))
+        summaries = zip(map(xxh3_64_intdigest, records), terms, have_values, strict=True)
+        comparison.summaries = dict(zip(rows, summaries, strict=True))
+        pairs = zip(rows, envelopes, strict=True)
+        self._unpack(comparison, pairs if comparison.selection.keys else compress(pairs, have_values))
+
+    def _unpack(self, comparison: Comparison, envelopes: Iterable[tuple[bytes, Envelope]]) -> None:
+        """Mark the registers that need a proposal, and add the results of the others as far as they fit."""
+        results, request, bytes_max, size = comparison.results, comparison.request, comparison.value_bytes, 0
+        vouches_for, lease_left_ms = self._replica.vouches_for, self._replica.leases.left_ms
+        decode = decode_payload if bytes_max else decode_header
+        for key, envelope in envelopes:
+            register = decode(envelope.payload)
+            if not ((register.version or envelope.is_tombstone) and vouches_for(register, NO_TERM)):
+                comparison.summaries[key] = 0, NO_TERM, True
+            elif type(register) is Register and size + len(envelope.payload) <= bytes_max:
+                results[key] = read(register, key, request, register.lease_ms and lease_left_ms(key, register))
+                size += len(envelope.payload)
+        comparison.result_bytes = size
+
+    def _owners(self, partition: int) -> Iterable[NodeId]:
+        return chain.from_iterable(self._placement.ring.voting_sets(partition))
+
+    def _is_quorum(self, nodes: set[NodeId], partition: int, comparison: Comparison) -> bool:
+        return has_majorities(nodes, partition, self._placement)
+
+    def _check_epochs(self, comparison: Comparison) -> None:
+        """Doubt each register for whose term some voter does not vouch."""
+        summaries = comparison.summaries
+        terms = list(map(itemgetter(1), summaries.values()))
+        first_terms = map(comparison.highest_epochs().get, partitions_of(summaries), repeat(NO_TERM))
+        comparison.doubtful.update(compress(summaries, map(lt, terms, first_terms)))
+        comparison.doubtful.update(compress(summaries, map(not_, terms)))  # Those with `NO_TERM`.
 
 
 class RegisterListings(Listings):
-    """The listings of linearizable buckets."""
+    """The pages of linearizable buckets."""
 
-    def begin(self, client: bytes, request: ListKeys, due_ms: int) -> list[Effect]:
-        if request.r:
-            return answer(client, Refused.invalid(request.request, NO_QUORUMS))
-        return super().begin(client, request, due_ms)
-
-    def list_replica(self, sender: NodeId, message: ListReplica) -> list[Effect]:
-        if message.layout != self._placement.layout:
-            return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=self._placement.layout))]
-        return super().list_replica(sender, message)
-
-    def is_quorum(self, nodes: set[NodeId], request: SurveyKeys, partition: int) -> bool:
-        return not request.r and _is_quorum(nodes, partition, self._placement)  # `ListKeys` will refuse an `r`.
-
-    def _needs_restart(self, listing: Listing) -> bool:
-        return True  # Votes count only under one layout number.
-
-    def _result_of(self, request: bytes, key: bytes, encoded: bytes) -> Found | Absent:
-        register = decode_register(encoded)
-        return commands.read(register, key, request, self._replica.leases.left_ms(key, register))
+    def __init__(self, context: NodeContext, admission: Admission, route: Route, comparisons: Comparisons) -> None:
+        super().__init__(context, admission, route)
+        self._comparisons = comparisons
 
     def _query(self, listing: Listing) -> list[Effect]:
         request = listing.request
-        key_range = listing.range
-        me = self._placement.me
-        sets = self._placement.ring.voting_sets(request.partition)
-        listing.needed = majority_of(sets[0])
-        listing.waiting = {owner for owners in sets for owner in owners if not self._placement.is_down(owner)} | {me}
+        start, end, reverse = listing.range
+        bounds = start[PREFIX_BYTES:], end[PREFIX_BYTES:]
+        selection = Selection(request.bucket, [request.partition], *bounds, request.limit, SCAN_BYTES, reverse)
+        value_bytes = inf if request.with_values or request.with_digests else request.found_bytes
+        comparison = Comparison(selection, request.request, value_bytes)
+        comparison.requests = 0  # The listing counts as the request.
+        self._comparisons.read(comparison)
+        values = cast("dict[bytes, Found]", comparison.results)  # A page has no results of tombstones.
+        if request.with_digests:
+            listing.digests = {key: digest_of_result(found) for key, found in values.items()}
+        if request.with_values or 0 < comparison.result_bytes <= request.found_bytes:
+            listing.values = values
+        else:
+            comparison.results, comparison.result_bytes = {}, 0
+        listing.needed = majority_of(self._placement.readers[request.partition])
         self._pending.add(listing, self)
         self._in_progress += 1
-        local = self.list_locally(listing.number, key_range, request.limit)
-        listing.known = local.digest
-        effects = self._on_listed(me, local, listing)
-        message = listing.message(self._placement, self._step.now)
-        return effects if listing.answered else [*effects, *(Send(owner, message) for owner in sorted(listing.waiting))]
+        return self._comparisons.start(comparison, listing.due_ms, partial(self._on_compared, listing, comparison))
 
-    def list_locally(self, number: int, key_range: KeyRange, limit: int, known: int = 0) -> ReplicaListed:
-        """List all local registers in a range, or none if this node does not vote in the partition."""
-        partition = self._partitions.of(key_range.start)
-        if not self._replica.votes.can_vote(partition.number, self._placement) or partition.state == "quarantining":
-            return ReplicaListed(number, False, partition.round, (), b"", last=True)
-        page = read_page(self._store, key_range, limit, lambda _, encoded: encoded, self._placement)
-        if page.last and not page.entries:  # As in most partitions of a survey.
-            return ReplicaListed(number, True, partition.round, (), b"", last=True, tombstones=())
-        first_term = self._replica.votes.first_vouched_term(partition.number)
-        digest = digest_of(msgpack.encode((first_term, page)))
-        if digest == known:
-            return ReplicaListed(number, True, partition.round, (), b"", last=True, digest=digest)
-        entries, tombstones = self._vouch(page.entries, first_term)
-        return ReplicaListed(number, True, partition.round, entries, page.reached, page.last, False, tombstones, digest)
-
-    def _vouch(self, records: Iterable[tuple[bytes, bytes]], first_term: int) -> tuple[Entries, Entries]:
-        """Return the entries and the tombstones of a list."""
-        entries, tombstones = [], []
-        for key, encoded in records:
-            if is_hidden(key, self._placement):
-                continue
-            digest = DOUBTFUL
-            try:
-                register = header_in(decode_stored(encoded))
-            except (Malformed, DecodeError):
-                register = Header()
-            if register.stamp and self._replica.vouches_for(register, first_term):
-                if register.version:
-                    digest = digest_of(encoded)
-                else:
-                    tombstones.append((key, digest_of(encoded)))
-            entries.append((key, digest))
-        return tuple(entries), tuple(tombstones)
-
-    def _on_listed(self, replica: NodeId, message: ReplicaListed, listing: Listing) -> list[Effect]:
-        listing.waiting.discard(replica)
-        if message.settled:
-            is_same = message.digest and message.digest == listing.known
-            listing.responses[replica] = listing.responses.get(self._placement.me, message) if is_same else message
-        if not _is_quorum(set(listing.responses), listing.request.partition, self._placement):
-            return self._fail_if_impossible(listing)
-        listing.waiting.clear()
-        return self._compare(listing, pr=0)
-
-    def _fail_if_impossible(self, listing: Listing) -> list[Effect]:
-        possible = listing.waiting | listing.responses.keys()
-        if listing.answered or _is_quorum(possible, listing.request.partition, self._placement):
+    def _on_compared(self, listing: Listing, comparison: Comparison) -> list[Effect]:
+        """Build the page, and read its doubtful keys."""
+        if listing.answered:  # A new layout has restarted it.
             return []
-        sets = self._placement.ring.voting_sets(listing.request.partition)
-        absent = self._placement.names(sorted(set().union(*sets) - listing.responses.keys() - listing.waiting))
-        return self._fail(listing, f"no vote from: {absent}")
-
-    def _votes(self, listing: Listing) -> int:
-        return len(listing.responses)
+        request, summaries, placement = listing.request, comparison.summaries, self._placement
+        voters = {node for node, response in comparison.responses.items() if response.epochs}
+        listing.responded = len(voters)
+        if not comparison.confirmed:
+            owners = set(chain.from_iterable(placement.ring.voting_sets(request.partition)))
+            return self._fail(listing, f"no vote from: {placement.names(sorted(owners - voters))}")
+        group = group_partition(request.bucket.encode(), request.prefix, placement.partitions, placement.grouped)
+        keys = summaries if group == request.partition else without_hidden(summaries, placement)
+        for key in comparison.doubtful:
+            listing.values.pop(key, None)
+            listing.digests.pop(key, None)
+        live = set(comparison.live_keys())
+        deleted = summaries.keys() - live - comparison.doubtful
+        certain = listing.values if request.with_values else live - comparison.doubtful
+        return self._read(listing, listing.divide(keys, comparison.reached, certain, deleted), pr=0)
 
     def on_timeout(self, listing: Listing) -> list[Effect]:
         return [] if listing.answered else self._fail(listing, "the voters did not respond in time")
 
+    def _votes(self, listing: Listing) -> int:
+        return listing.responded
 
-def _is_quorum(nodes: set[NodeId], partition: int, placement: Placement) -> bool:
-    return all(is_majority(nodes, each) for each in placement.ring.voting_sets(partition))
+    def _needs_restart(self, listing: Listing) -> bool:
+        return True  # Votes count only under one layout number.

@@ -23,6 +23,7 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.internal import LayoutOutdated
 from zdynamo.protocol.layouts import PaxosMessage
 from zdynamo.protocol.peer import (
+    CompareSelection,
     FetchReplica,
     FetchReplicas,
     ListReplica,
@@ -37,9 +38,9 @@ from zdynamo.protocol.peer import (
 DEFERRED_MAX = 256  # Maximum number of deferred messages. The oldest are dropped first.
 DEFERRED_BYTES_MAX = 8 * 2**20  # Divided evenly among the messages. A larger record is dropped and must be resent.
 
-Fenced = StoreReplica | StoreHint | FetchReplica | ListReplica
+Fenced = StoreReplica | StoreHint | FetchReplica | ListReplica | CompareSelection
 FENCED = frozenset(get_args(Fenced))
-Read = FetchReplica | FetchReplicas | ListReplica | FetchPartition
+Read = FetchReplica | FetchReplicas | ListReplica | CompareSelection | FetchPartition
 
 
 class DeferredMessage(NamedTuple):
@@ -82,10 +83,11 @@ class Fence(Component):
             if size <= DEFERRED_BYTES_MAX // DEFERRED_MAX:
                 self._defer(sender, message)
             return [outdated(sender, placement)]
-        key = message.start if isinstance(message, ListReplica) else message.key
-        partition = int.from_bytes(key[:2], "big")
-        if partition >= placement.partitions or message.layout >= placement.fences[partition]:
-            return None
+        if not isinstance(message, CompareSelection):  # Votes count only under one layout number.
+            key = message.start if isinstance(message, ListReplica) else message.key
+            partition = int.from_bytes(key[:2], "big")
+            if partition >= placement.partitions or message.layout >= placement.fences[partition]:
+                return None
         return [Send(sender, ReplicaRefused(message.request, "stale layout", layout=placement.layout))]
 
     def release(self) -> list[DeferredMessage]:

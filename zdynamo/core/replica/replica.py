@@ -222,7 +222,8 @@ class Replica:
     def vouches_for(self, register: Header, first_term: int) -> bool:
         """Return True if a register needs no proposal to be read, provided that a majority has it on disk and agrees.
 
-        `first_term` is at least the partition's `first_vouched_term`. Only a proposer may decide an expiry.
+        The caller chooses a `first_term` from the partition's `first_vouched_terms` on, or checks the term later. Only
+        a proposer may decide an expiry.
         """
         if register.expires_ms and (register.has_expired(self.clock.wall_ms) or not self.clock.is_trusted):
             return False

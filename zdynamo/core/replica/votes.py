@@ -11,7 +11,7 @@ A salvaged store knows which registers it may have lost. It draws a new voter ID
 *gap* become incomplete, and they still count as complete for the keys outside their gaps.
 
 A voter *vouches* for a register if it has stored it before promising any later term. A register for which a majority
-vouches is committed. The order is not stored, so a voter knows it only for recent terms (`first_vouched_term`). They
+vouches is committed. The order is not stored, so a voter knows it only for recent terms (`first_vouched_terms`). They
 begin with its promise at its start, at its latest layout or at the end of its catch-up, whichever was last. If it then
 stores a register below its promise, it stops vouching for that term and all earlier ones.
 
@@ -19,7 +19,8 @@ Every change is fsynced regardless of the durability setting, so a power cut doe
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from operator import attrgetter
 
 from msgspec import Struct, msgpack
 
@@ -88,9 +89,12 @@ class Votes:
     def promised(self, partition: int) -> int:
         return self._partitions[partition].promised
 
-    def first_vouched_term(self, partition: int) -> int:
+    def promises(self, partitions: list[int]) -> Iterable[int]:
+        return map(attrgetter("promised"), map(self._partitions.__getitem__, partitions))
+
+    def first_vouched_terms(self, partitions: list[int]) -> Iterable[int]:
         """Return the term from which on this voter has stored every register before it promised any later term."""
-        return self._first_vouched_terms[partition]
+        return map(self._first_vouched_terms.__getitem__, partitions)
 
     def horizon_ms(self, partition: int) -> int:
         return self._partitions[partition].horizon_ms
@@ -128,6 +132,17 @@ class Votes:
             return []
         owned = (number for number in range(placement.partitions) if _is_acceptor(number, placement))
         return [number for number in owned if not (self._is_admitted and self.is_complete(number))]
+
+    def voting_in(self, partitions: list[int], placement: Placement) -> list[int]:
+        """Return those partitions for which `can_vote` is true. It is the same for all complete copies."""
+        served = list(filter(placement.read_here.__contains__, partitions))
+        if (
+            served
+            and not placement.changing
+            and all(map(attrgetter("majority"), map(self._partitions.__getitem__, served)))
+        ):
+            return served if self.can_vote(served[0], placement) else []
+        return [each for each in partitions if self.can_vote(each, placement)]
 
     def not_voting(self, placement: Placement) -> tuple[int, ...]:
         """Return the partitions in which this node must catch up or be admitted before it votes."""

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Sequence, Sized
 from functools import partial
 
 from zdynamo.client.api.bulk_delete import send_batch
-from zdynamo.client.api.listing import surveyed_pages
+from zdynamo.client.api.surveys import surveyed_pages
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
@@ -126,8 +126,8 @@ class Keyspace:
 
     async def survey(self, bucket: str, first: int, prefix: bytes, limit: int = 0) -> dict[int, KeysListed]:
         """Return the only page of each partition that one request can list, from the partition `first` on."""
-        (outcome,) = await self.ask([SurveyKeys(UNSENT, "", 0, bucket, first, prefix, token=self._token, limit=limit)])
-        return surveyed_pages(outcome)
+        survey = SurveyKeys(UNSENT, "", 0, bucket, first, prefix, token=self._token, limit=limit)
+        return surveyed_pages(survey, *await self.ask([survey]))
 
     async def _list(self, bucket: str, topology: Topology, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
         """Yield the keys that start with the prefix, several pages at a time."""
