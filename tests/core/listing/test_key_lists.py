@@ -93,6 +93,14 @@ def test_no_key_is_decided_if_a_voter_has_promised_a_later_term():
     assert values(owners, "ab", b"x", b"new") == [None, None]
 
 
+def test_a_proposer_that_has_lost_its_vote_does_not_report_a_value_as_absent():
+    owners = with_values(b"x")
+
+    owners.nodes["a"].replica.votes.reincarnate()
+
+    assert values(owners, "abc", b"x") == [None]
+
+
 def test_an_expired_value_is_undecided():
     owners = with_values(b"x")
     owners.run(owners.put("a", b"v", ttl_ms=300), "abc")

@@ -72,7 +72,8 @@ class KeyLists(Service):
         if not self._admission.reserve(client, comparison.result_bytes):
             return undecided(client, chunk)
         promised = comparison.highest_epochs()
-        held = {each for each in comparison.confirmed if promised[each] == terms[each]}
+        local = comparison.responses[self._placement.me].epochs  # Elsewhere, a key without a result may have a value.
+        held = {each for each in comparison.confirmed if each in local and promised[each] == terms[each]}
         found, doubtful, reached = comparison.results, comparison.doubtful, comparison.reached
         results: dict[bytes, Found | Absent] = {
             key: found.get(key) or read(NO_REGISTER, key, chunk.request)
