@@ -12,6 +12,8 @@ from zdynamo.protocol.client import (
     ClientRequest,
     Done,
     Get,
+    GetKeys,
+    KeysServed,
     Modified,
     Modify,
     Mutate,
@@ -99,6 +101,15 @@ def test_an_atomic_operation_has_a_span(traced: TracerHarness) -> None:
     traced.tracer.on_effects([Reply(CLIENT, Mutated(request.request, 7, 1))])
 
     assert traced.outcomes == [("zdynamo.mutate", "done")]
+
+
+def test_a_chunk_has_one_span_with_the_outcome_of_its_first_failed_key(traced: TracerHarness) -> None:
+    request = GetKeys(bytes(16), "", 1_000, "carts", (b"a", b"b"), trace=context())
+    traced.tracer.on_requests(CLIENT, [request], 0)
+
+    traced.tracer.on_effects([Reply(CLIENT, KeysServed(request.request, (None, QuorumNotMet(bytes(16), 2, 1))))])
+
+    assert traced.outcomes == [("zdynamo.get_keys", "quorum_not_met")]
 
 
 def test_an_update_of_a_counter_has_a_span(traced: TracerHarness) -> None:

@@ -1,7 +1,7 @@
 """Client cores and a cluster of limited capacity, in virtual time.
 
 The cluster is one queue that serves requests in order, even those whose callers have given up. A range costs as much
-as four puts, and one more for every four keys.
+as four puts, and one more for every four keys. A chunk costs as much as its keys would alone.
 """
 
 from heapq import heappop, heappush
@@ -14,7 +14,17 @@ from support.nodes import layout_owned_by
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Complete, Connected, Send, Tick
-from zdynamo.protocol.client import GROUP, DescribeCluster, Done, KeysListed, ListKeys, Put, Refused
+from zdynamo.protocol.client import (
+    GROUP,
+    DescribeCluster,
+    Done,
+    KeysListed,
+    KeysServed,
+    ListKeys,
+    Put,
+    Refused,
+    WriteKeys,
+)
 
 LAYOUT = layout_owned_by(*[[name * 16 for name in owners] for owners in ("abc", "bca", "cab", "abc")])
 TOPOLOGY = replace(topology(question(1), A, B, C), layout=LAYOUT)
@@ -27,7 +37,7 @@ class Cluster:
         self.now_ms = 0
         self.busy_until_ms = 0.0
         self.longest_backlog_ms = 0.0
-        self.stalled_keys = set()  # Their requests get no response.
+        self.stalled_keys = set()  # Their requests get no response, and a chunk leaves them undecided.
         self.group = ()  # The `Found` of each key in any group.
         self.received = set()  # Request IDs.
         self.results = {}  # The time and outcome of each submission.
@@ -113,6 +123,10 @@ class Cluster:
             values = self.group[: message.limit]
             response = KeysListed(message.request, (b"k",) * len(values), b"", values != self.group, values=values)
             self.busy_until_ms += (4 + len(values) / 4) * 1000 / self.per_s
+        elif isinstance(message, WriteKeys):
+            results = tuple(None if key in self.stalled_keys else Done(message.request, b"") for key in message.keys)
+            response = KeysServed(message.request, results)
+            self.busy_until_ms += (len(results) - results.count(None)) * 1000 / self.per_s
         elif not isinstance(message, Put):
             response = Refused(message.request, "a sign of life")
         elif message.key in self.stalled_keys:

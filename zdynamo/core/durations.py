@@ -23,5 +23,9 @@ class DurationRecorder:
         self.counts[bisect_left(BOUNDS_US, duration_us)] += 1
         self.sum_us += duration_us
 
+    def add_many(self, duration_us: int, count: int) -> None:
+        self.counts[bisect_left(BOUNDS_US, duration_us)] += count
+        self.sum_us += count * duration_us
+
     def histogram(self) -> Histogram:
         return Histogram(self.sum_us, tuple(self.counts))

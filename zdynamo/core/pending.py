@@ -173,6 +173,10 @@ class Pending:
         requests = self.unanswered - self.listing_reads
         return requests >= limits.requests_max or self.bytes_in_flight >= limits.in_flight_bytes_max
 
+    def free_requests(self, limits: NodeLimits) -> int:
+        """Return how many more requests the node may admit."""
+        return limits.requests_max - self.unanswered + self.listing_reads
+
     def wait_until(self, operation: Operation, until_ms: int) -> bool:
         """Reschedule an operation, and return True if `until_ms` is in the future.
 

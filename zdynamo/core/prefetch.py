@@ -10,7 +10,13 @@ from msgspec import Struct
 
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import ClientRequest, GetDigest
-from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX, looks_like_storage_key, partition_of_storage_key, storage_key
+from zdynamo.protocol.keyspace import (
+    BUCKET_BYTES_MAX,
+    looks_like_storage_key,
+    partition_of_storage_key,
+    storage_key,
+    storage_keys,
+)
 from zdynamo.protocol.linearizable import Accept, Ballots, Prepare
 from zdynamo.protocol.peer import (
     FetchReplica,
@@ -23,7 +29,7 @@ from zdynamo.protocol.peer import (
     StoreReplica,
     StoreReplicas,
 )
-from zdynamo.protocol.request_types import KEYED_REQUESTS
+from zdynamo.protocol.request_types import CHUNK_REQUESTS, KEYED_REQUESTS
 
 REQUESTS_WITH_KEY = KEYED_REQUESTS | {GetDigest}
 
@@ -56,9 +62,11 @@ def _valid(keys: list[bytes], placement: Placement) -> Iterator[bytes]:
 
 
 def _owned(requests: Sequence[Any], placement: Placement) -> Iterator[bytes]:
-    """Yield the storage keys of the requests for keys that this node owns. It forwards the others."""
+    """Yield the storage keys of the requests for keys that this node owns, as it does those of a chunk."""
     for request in requests:
         if type(request) in REQUESTS_WITH_KEY and len(bucket := request.bucket.encode()) <= BUCKET_BYTES_MAX:
             key = storage_key(bucket, request.key, placement.partitions, placement.grouped)
             if placement.me in placement.writers[partition_of_storage_key(key)]:
                 yield key
+        elif type(request) in CHUNK_REQUESTS and len(bucket := request.bucket.encode()) <= BUCKET_BYTES_MAX:
+            yield from storage_keys(bucket, request.keys, placement.partitions, placement.grouped)

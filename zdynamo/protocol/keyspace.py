@@ -4,7 +4,8 @@ A key is placed by its hash, or by the hash of its *group* if its bucket is grou
 encoded names of the grouped buckets (`Layout.grouped`).
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable, Sequence
+from itertools import repeat
 
 import xxhash
 
@@ -26,6 +27,13 @@ def partition_of(bucket: bytes, key: bytes, partitions: int, grouped: Container[
     """Return a key's partition: the top bits of `hash_of` the key or its group. `partitions` is a power of two."""
     hashed = group_of(key) if bucket in grouped else key
     return xxhash.xxh3_64_intdigest(_LENGTH_BYTE[len(bucket)] + bucket + hashed) * partitions >> 64
+
+
+def partitions_of(bucket: bytes, keys: Iterable[bytes], partitions: int, grouped: Container[bytes]) -> list[int]:
+    """Return the `partition_of` each key, at a fraction of the cost."""
+    hashed = map(group_of, keys) if bucket in grouped else keys
+    hashes = map(xxhash.xxh3_64_intdigest, map((_LENGTH_BYTE[len(bucket)] + bucket).__add__, hashed))
+    return [each * partitions >> 64 for each in hashes]
 
 
 def group_partition(bucket: bytes, prefix: bytes, partitions: int, grouped: Container[bytes]) -> int | None:
@@ -52,6 +60,12 @@ def storage_key(bucket: bytes, key: bytes, partitions: int, grouped: Container[b
     if bucket in grouped:
         return partition_of(bucket, key, partitions, grouped).to_bytes(PREFIX_BYTES, "big") + named
     return (xxhash.xxh3_64_intdigest(named) * partitions >> 64).to_bytes(PREFIX_BYTES, "big") + named
+
+
+def storage_keys(bucket: bytes, keys: Sequence[bytes], partitions: int, grouped: Container[bytes]) -> list[bytes]:
+    """Return the `storage_key` of each key, at a fraction of the cost."""
+    prefixes = map(int.to_bytes, partitions_of(bucket, keys, partitions, grouped), repeat(PREFIX_BYTES))
+    return list(map(b"".join, zip(prefixes, repeat(_LENGTH_BYTE[len(bucket)] + bucket), keys)))
 
 
 def partition_of_storage_key(key: bytes) -> int:

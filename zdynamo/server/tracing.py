@@ -14,11 +14,14 @@ from opentelemetry.trace import Span, SpanKind
 
 from zdynamo.common.spans import (
     ATTEMPT,
+    BUCKET,
+    FAILED,
     GOT,
     KEY_HASH,
     NEEDED,
     NODE,
     REASON,
+    REQUESTS,
     SIBLINGS,
     Attributes,
     R,
@@ -31,10 +34,12 @@ from zdynamo.common.spans import (
 from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.core.pending import Origin
 from zdynamo.protocol.client import (
+    ChunkRequest,
     ClientAnswer,
     ClientRequest,
     DataRequest,
     Found,
+    KeysServed,
     Modify,
     Mutate,
     OutcomeUnknown,
@@ -59,6 +64,7 @@ from zdynamo.protocol.peer import (
 from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.traces import is_context, is_sampled
 
+Traced = DataRequest | ChunkRequest
 OPEN_MAX = 4_096  # Maximum number of open spans. Further requests are not traced.
 EXPIRY_INTERVAL_MS = 1_000  # Interval between scans for expired spans.
 DEADLINE_MS_MAX = 60_000  # Maximum lifetime of a span, regardless of the request's deadline.
@@ -117,7 +123,7 @@ class Tracer:
         Requests sampled here are replaced in the list by copies with a trace context, which marks them as traced.
         """
         for index, request in enumerate(requests):
-            if not isinstance(request, DataRequest):
+            if not isinstance(request, Traced):
                 continue
             trace = request.trace
             if is_sampled(trace) if is_context(trace) else self._random() < self._sample_ratio:
@@ -178,10 +184,13 @@ class Tracer:
         """End all spans."""
         self._end_unanswered(inf)
 
-    def _open_request(
-        self, key: RequestKey, request: DataRequest, trace: bytes, deadline_ms: int, now_ms: int
-    ) -> bytes:
+    def _open_request(self, key: RequestKey, request: Traced, trace: bytes, deadline_ms: int, now_ms: int) -> bytes:
         """Open a span for a client request. Return its context, or empty bytes if no span was opened."""
+        name = f"zdynamo.{REQUEST_TYPES[type(request)].name}"
+        if isinstance(request, ChunkRequest):
+            return self._open(
+                key, name, {BUCKET: request.bucket, REQUESTS: len(request.keys)}, trace, deadline_ms, now_ms
+            )
         attributes = of_key(request.bucket, request.key)
         if isinstance(request, WriteRequest):
             attributes[ATTEMPT] = request.attempt
@@ -189,7 +198,7 @@ class Tracer:
                 attributes[W] = request.w
         if not isinstance(request, Put | Mutate | Modify) and request.r:
             attributes[R] = request.r
-        return self._open(key, f"zdynamo.{REQUEST_TYPES[type(request)].name}", attributes, trace, deadline_ms, now_ms)
+        return self._open(key, name, attributes, trace, deadline_ms, now_ms)
 
     def _open(
         self, key: SpanKey, name: str, attributes: Attributes, trace: bytes, deadline_ms: int, now_ms: int
@@ -222,6 +231,9 @@ class Tracer:
     def _end(self, key: SpanKey, response: ClientAnswer | ReplicaResponse) -> None:
         opened = self._spans.pop(key, None)
         if opened is not None:
+            if type(response) is KeysServed:  # A chunk has the outcome of its first failed key.
+                failures = (each for each in response.results if each and OUTCOME_NAMES[type(each)] in FAILED)
+                response = next(failures, response)
             _record_response(opened.span, response)
             end(opened.span, OUTCOME_NAMES.get(type(response)) or REPLICA_OUTCOMES.get(type(response), UNANSWERED))
 

@@ -8,10 +8,21 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from random import Random
 
-from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome, raw_outcome
 from zdynamo.client.engine.routing import FirstNode, Link, Routes
-from zdynamo.protocol.client import Absent, ClientRequest, DataRequest, Done, Found, OutcomeUnknown, WriteRequest
+from zdynamo.protocol.chunks import requests_of
+from zdynamo.protocol.client import (
+    Absent,
+    ChunkRequest,
+    ClientRequest,
+    DataRequest,
+    Done,
+    Found,
+    OutcomeUnknown,
+    WriteKeys,
+    WriteRequest,
+)
 from zdynamo.simulation.checks.history import Operation, OperationOutcome
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
@@ -62,7 +73,11 @@ class UnreliableDriver(VirtualDriver):
         for _ in messages:
             if self._random.random() < RESET_RATIO:
                 simulation.at(simulation.network.delayed_ms(), self._break, name)
-        if self.late_ratio and isinstance(messages[0], WriteRequest) and self._random.random() < self.late_ratio:
+        if (
+            self.late_ratio
+            and isinstance(messages[0], WriteRequest | WriteKeys)
+            and self._random.random() < self.late_ratio
+        ):
             at_ms = simulation.time_ms + self._random.randint(1, LATE_MS_MAX)
             simulation.at(at_ms, self._send_late, simulation.nodes.get(name), address, messages)
         else:
@@ -115,7 +130,7 @@ class SimulatedClient(UnreliableDriver):
         self.submit(*submitted)
 
     def _on_outcome(self, operation: Operation, then: Callable[[Operation, Outcome], None], outcome: Outcome) -> None:
-        del self._in_flight[operation.request]
+        self._in_flight.pop(operation.request, None)
         self._sent.discard(operation.request)
         operation.end_ms = self.simulation.time_ms
         operation.outcome = outcome_of(operation, outcome)
@@ -132,6 +147,33 @@ class SimulatedClient(UnreliableDriver):
                 if message.request in self._sent:
                     operation.doubled = True
                 self._sent.add(message.request)
+        super().send(address, messages)
+
+
+class BatchClient(SimulatedClient):
+    """A client that submits its calls as one batch at a time, so that the core combines them into chunks."""
+
+    def call(self, calls: list[RecordedCall], then: Callable[[Operation, Outcome], None]) -> None:
+        """Submit calls that have different keys and the same deadline."""
+        operations = self._by_key = {operation.key: operation for operation, _ in calls}
+        for operation in operations.values():
+            operation.request = b"unsent %b at %d" % (operation.key, operation.begin_ms)
+
+        def complete(outcomes: list[Outcome]) -> None:
+            for operation, outcome in zip(operations.values(), outcomes, strict=True):
+                self._on_outcome(operation, then, outcome)
+
+        requests: list[ClientRequest] = [request for _, request in calls]
+        self.submit(Batch(requests, read=list, deadline_ms=calls[0][0].deadline_ms, completion=complete))
+
+    def send(self, address: str, messages: list[ClientRequest]) -> None:
+        """Learn the request ID of each operation. A key that a chunk has not executed gets a new one."""
+        for message in messages:
+            for request in requests_of(message) if isinstance(message, ChunkRequest) else [message]:
+                if isinstance(request, DataRequest):
+                    operation = self._by_key[request.key]
+                    operation.doubled |= operation.request == request.request
+                    operation.request = request.request
         super().send(address, messages)
 
 

@@ -106,7 +106,7 @@ def test_a_burst_that_follows_progress_ends_one_deadline_after_its_last_success(
     cluster.stalled_keys.update(KEYS)
     stalled_at_ms = cluster.busy_until_ms
 
-    assert cluster.outcomes(burst)[-1] == NO_PROGRESS
+    assert cluster.outcomes(burst).count(NO_PROGRESS) >= 500
     assert cluster.now_ms <= stalled_at_ms + 255
 
 

@@ -15,13 +15,16 @@ from zdynamo.protocol.client import (
     DescribeNode,
     Done,
     Found,
+    GetKeys,
     KeysListed,
+    KeysServed,
     ListKeys,
     NodeDescription,
     Overloaded,
     QuorumNotMet,
     RepairProgress,
     SiblingValue,
+    WriteKeys,
 )
 from zdynamo.protocol.statistics import Histogram, RequestCounts
 
@@ -138,3 +141,15 @@ def test_ranges_are_counted_separately_from_listings():
     served.on_responses([KeysListed(request_id(1), (), b"", False)], 1)
 
     assert [request_counts(served, kind).outcomes for kind in ("range", "list")] == [{"listed": 1}, {}]
+
+
+def test_each_executed_key_of_a_chunk_counts_as_a_request():
+    served, one, two = RequestStatistics(), request_id(10), request_id(20)
+    found = Found(one, b"", (VALUE, VALUE))
+    served.on_requests([GetKeys(one, "", 1, "b", (b"k",) * 4), WriteKeys(two, "", 1, "b", (b"k",) * 4, "delete")], 0)
+
+    served.on_responses([KeysServed(one, (found, found, QuorumNotMet(one, 2, 1), None)), Overloaded(two, 1)], 200_000)
+
+    assert request_counts(served, "get").outcomes == {"found": 2, "quorum_not_met": 1}
+    assert (request_counts(served, "delete").outcomes, served.siblings) == ({"overloaded": 1}, 2)
+    assert [(each.kind, each.key) for each in served.slow] == [("get", b"k"), ("delete", b"k")]

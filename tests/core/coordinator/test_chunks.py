@@ -1,8 +1,16 @@
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, request_id, responses
+from support.nodes import A_FIRST, WALL_MS, LoneNode, request_id, responses, view
 
-from zdynamo.protocol.client import GetKeys, KeysServed, Refused, WriteKeys, key_requests
+from zdynamo.core.buckets.catalog import _drop_slot
+from zdynamo.core.coordinator import plain_chunks
+from zdynamo.core.coordinator.admission import ATTEMPT_AGE_MS_MAX
+from zdynamo.core.events import Reply, Send, Tick, ViewChanged
+from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.chunks import key_requests
+from zdynamo.protocol.client import Absent, Done, Found, GetKeys, KeysServed, OutcomeUnknown, Refused, WriteKeys
+from zdynamo.protocol.levels import NEWEST, OLDEST
+from zdynamo.protocol.peer import FetchReplicas, ReplicasAgreed, StoreReplicas
 from zdynamo.protocol.refusals import RefusalCause
 
 GETS = GetKeys(request_id(1), "", 1_000, "default", (b"a", b"b"))
@@ -14,9 +22,93 @@ def test_the_keys_have_the_request_ids_that_follow_the_chunk():
     assert key_requests(request_id(255), 2) == [request_id(256), request_id(257)]
 
 
+def node_at(level, **limits):
+    node = LoneNode(limits=NodeLimits(**limits))
+    node.step(ViewChanged(replace(view(layout=A_FIRST, number=2), level=level)))
+    return node
+
+
+def sent(effects, kind):
+    return [each for each in effects if type(each) is Send and type(each.message) is kind]
+
+
+def agreed(node, effects, kind):
+    """Let the first peer acknowledge a batch, and return the effects."""
+    send = sent(effects, kind)[0]
+    return node.receive(send.to, ReplicasAgreed(send.message.request, ()))
+
+
 @pytest.mark.parametrize("chunk", [GETS, PUTS])
-def test_a_chunk_without_a_handler_is_undecided(chunk):
-    assert responses(LoneNode().submit(chunk)) == [UNDECIDED]
+def test_a_chunk_is_undecided_below_level_7(chunk):
+    assert responses(node_at(OLDEST).submit(chunk)) == [UNDECIDED]
+
+
+def test_the_keys_of_a_chunk_share_one_batch_and_one_response():
+    node = node_at(NEWEST)
+
+    effects = node.submit(PUTS)
+    [written] = responses(agreed(node, effects, StoreReplicas))
+    [read] = responses(agreed(node, node.submit(GETS), FetchReplicas))
+
+    assert responses(effects) == []
+    assert [(type(each), each.request) for each in written.results] == [(Done, request_id(2)), (Done, request_id(3))]
+    assert [found.siblings[0].value for found in read.results] == [b"1", b"2"]
+
+
+def test_each_key_that_misses_its_quorum_has_an_unknown_outcome():
+    node = node_at(NEWEST)
+    node.submit(PUTS)
+
+    node.monotonic_ms += 1_000
+    [served] = responses(node.step(Tick()))
+
+    assert [type(each) for each in served.results] == [OutcomeUnknown] * 2
+
+
+def test_the_keys_beyond_the_limit_on_requests_are_undecided():
+    node = node_at(NEWEST, requests_max=2)
+    chunk = replace(GETS, keys=(b"a", b"b", b"c"))
+
+    [served] = responses(agreed(node, node.submit(chunk), FetchReplicas))
+
+    assert [type(each) for each in served.results] == [Absent, Absent, type(None)]
+
+
+def test_the_values_beyond_the_size_of_a_response_are_undecided(monkeypatch):
+    monkeypatch.setattr(plain_chunks, "RESPONSE_BYTES_MAX", 0)
+    node = node_at(NEWEST)
+    node.submit(PUTS)
+
+    [served] = responses(agreed(node, node.submit(GETS), FetchReplicas))
+
+    assert [type(each) for each in served.results] == [Found, type(None)]
+
+
+@pytest.mark.parametrize(("chunk", "kind"), [(PUTS, StoreReplicas), (GETS, FetchReplicas)])
+def test_the_response_waits_for_the_fsync_of_its_keys(chunk, kind):
+    node = node_at(NEWEST)
+    node.store.durability = "always"
+    node.store.syncs.pause(limit_ms=1_000)
+    node.submit(replace(PUTS, request=request_id(10)))
+
+    [reply] = [each for each in agreed(node, node.submit(chunk), kind) if type(each) is Reply]
+
+    assert reply.after == node.store.syncs.requested > node.store.syncs.finished
+
+
+def test_a_chunk_does_not_enter_the_next_bucket_of_a_dropped_name():
+    node = node_at(NEWEST)
+    node.node.buckets.last_drops = {_drop_slot("default"): 1}
+    node.node.buckets._layout = 2
+
+    assert responses(node.submit(replace(PUTS, known_layout=1))) == [UNDECIDED]
+    assert sent(node.submit(replace(PUTS, known_layout=2)), StoreReplicas)
+
+
+def test_a_chunk_that_was_sent_long_ago_is_refused():
+    [refusal] = responses(node_at(NEWEST).submit(replace(PUTS, sent_at_ms=WALL_MS - 2 * ATTEMPT_AGE_MS_MAX)))
+
+    assert refusal.cause is RefusalCause.LATE
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,8 @@
 """Multi-key calls, with one request and one result per key."""
 
-from collections.abc import Callable, Iterable
-from typing import TypeVar
+from collections.abc import Callable, Iterable, Iterator
+from itertools import compress
+from typing import Any, TypeVar
 
 from zdynamo.client.engine.calls import Batch
 from zdynamo.client.engine.outcomes import Outcome
@@ -32,31 +33,39 @@ def batch_of(
     """
     if isinstance(keys, str | bytes):
         raise TypeError(f"keys must be a list, not a single {type(keys).__name__}")
-    requests: dict[K, ClientRequest | ZdynamoError] = {}
-    for key in keys:
-        if key not in requests:
-            try:
-                requests[key] = make(key)
-            except Refused as refused:  # An invalid request is not sent.
-                requests[key] = refused.with_traceback(None)
-    sent = [request for request in requests.values() if not isinstance(request, ZdynamoError)]
-
-    def answer(key: K, outcome: Outcome) -> T | ZdynamoError:
-        try:
-            return read(key, outcome) if passes_key else read(outcome)
-        except ZdynamoError as error:
-            return error.with_traceback(None)
+    given = list(dict.fromkeys(keys))
+    requests, is_valid = _results_of(map(make, given), Refused)
+    sent_keys, sent = given, requests
+    if not is_valid:  # An invalid request is not sent.
+        is_sent = [not isinstance(request, Refused) for request in requests]
+        sent_keys, sent = list(compress(given, is_sent)), list(compress(requests, is_sent))
 
     def answers(outcomes: list[Outcome]) -> dict[K, T | ZdynamoError]:
-        following = iter(outcomes)
-        results = {
-            key: request if isinstance(request, ZdynamoError) else answer(key, next(following))
-            for key, request in requests.items()
-        }
+        read_all = map(read, sent_keys, outcomes) if passes_key else map(read, outcomes)
+        values, has_succeeded = _results_of(read_all, ZdynamoError)
+        results = dict(zip(sent_keys, values, strict=True))
+        if is_valid and has_succeeded:
+            return results
+        results = dict(zip(given, requests, strict=True)) | results
+        if return_exceptions:
+            return results
         errors = {key: result for key, result in results.items() if isinstance(result, ZdynamoError)}
-        if errors and not return_exceptions:
-            is_unknown = any(isinstance(error, RequestError) and error.may_be_applied for error in errors.values())
-            raise BatchFailed(results, errors, may_be_applied=is_unknown or Done in map(type, outcomes))
-        return results
+        is_unknown = any(isinstance(error, RequestError) and error.may_be_applied for error in errors.values())
+        raise BatchFailed(results, errors, may_be_applied=is_unknown or Done in map(type, outcomes))
 
     return Batch(sent, read=answers, deadline_ms=deadline_ms, follows_progress=follows_progress)
+
+
+def _results_of(calls: Iterator[Any], expected: type[ZdynamoError]) -> tuple[list[Any], bool]:
+    """Return the result or the expected error of each call of a `map`, and whether none has raised an error."""
+    results: list[Any] = []
+    has_succeeded = True
+    while True:
+        try:
+            for result in calls:  # A `map` continues with its next item after an error.
+                results.append(result)
+        except expected as error:
+            results.append(error.with_traceback(None))
+            has_succeeded = False
+        else:
+            return results, has_succeeded

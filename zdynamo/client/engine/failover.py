@@ -31,7 +31,7 @@ from functools import lru_cache
 from itertools import takewhile
 from typing import Any
 
-from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call
+from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call, Chunk
 from zdynamo.client.engine.flow.window import QUEUEING_SHARE
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor, Rank
 from zdynamo.client.engine.routing import Link, Routes
@@ -42,11 +42,14 @@ from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 RETRY_SHARE = 0.1  # The retry budget, as a fraction of the calls.
 RETRY_BURST = 10
 RETRIES_PER_SECOND = 10  # Further retries, for a client that makes few calls.
+SPLIT_BURST = 3  # Chunks have a separate, smaller budget, because each token retries many keys.
+SPLITS_PER_SECOND = 1
 HEDGED_GETS_SHARE = 0.1  # Maximum fraction of gets that `hedge_after_ms` sends to a second node.
 TIMEOUTS_PER_DEADLINE = 10
 SLOW_NODE_TIMEOUTS = 4  # Multiple of `timeout_ms` allowed to a node that is responding to other calls.
 FAST_SHARE = 0.25  # A node is fast if it serves calls in this part of the time that one has waited elsewhere.
 SILENT_SHARE = 0.4  # Well above `QUEUEING_SHARE`, because an overloaded node can serve its whole queue in one turn.
+CHUNK_LATE_MS_MIN = 100  # The keys of a chunk cost several times as much alone, so a brief delay must not split it.
 RECHECK_MS_MIN = 3  # A postponed decision is repeated after an eighth of the time waited, and at least this long.
 PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant node to connect or answer a probe.
 # A search that needs no tokens ends after this many nodes have missed the quorum. If more nodes are untried, the budget
@@ -70,6 +73,7 @@ class Failover:
         self._health = health
         self._backlog = backlog  # Empty unless calls are waiting for the window.
         self._budget = Budget(RETRY_SHARE, RETRY_BURST, RETRIES_PER_SECOND)
+        self._chunks_budget = Budget(0, SPLIT_BURST, SPLITS_PER_SECOND)
         self._gets_budget = Budget(HEDGED_GETS_SHARE, RETRY_BURST)
 
     def begin(self, call: Call[Any], hedge_after_ms: int) -> None:
@@ -117,6 +121,8 @@ class Failover:
             if other.is_healthy and self._gets_budget.spend(self._hedgeable_gets, now_ms):
                 return other
         late_ms = link.late_after_ms(call.policy.latency_class, other)
+        if type(call) is Chunk:
+            late_ms = max(late_ms, min(CHUNK_LATE_MS_MIN, _silent_ms_max(call)))
         if waited_ms < late_ms:
             at_ms = sent_at_ms + late_ms
         elif link.progressed_at_ms >= sent_at_ms or (type(call.request) is Get and self._routes.reads_large_values):
@@ -236,10 +242,13 @@ class Failover:
             if keeps_up and max(other.latency_ms, latest.latency_ms) <= fast_ms:
                 return True  # Rule 3.
         if keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN:
-            return self._budget.spend(self.calls, now_ms)  # Rule 4.
+            return self._spend(call, now_ms)  # Rule 4.
         if waited_ms >= call.timeout_ms and self._health.is_cut_off_or_slow(link):
-            return self._budget.spend(self.calls, now_ms)  # Rule 5.
+            return self._spend(call, now_ms)  # Rule 5.
         return False  # Rule 6.
+
+    def _spend(self, call: Call[Any], now_ms: int) -> bool:
+        return (self._chunks_budget if type(call) is Chunk else self._budget).spend(self.calls, now_ms)
 
 
 def safe_retry_at_ms(call: Call[Any]) -> int:

@@ -61,6 +61,13 @@ BLOCKED = NothingSent(
 )
 
 
+class Undecided(Struct, frozen=True):
+    """A chunk has decided none of its keys, which continue in other calls. No caller receives this."""
+
+
+UNDECIDED = Undecided()
+
+
 class IoFailed(Struct, frozen=True):
     """An unexpected error in the client's I/O interrupted the request. The client remains usable."""
 
@@ -74,12 +81,13 @@ class DriverEnded(Struct, frozen=True):
     error: BaseException
 
 
-Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | IoFailed | DriverEnded
+Outcome = messages.ClientAnswer | DeadlinePassed | NoNodeReached | NothingSent | Undecided | IoFailed | DriverEnded
 CLIENT_OUTCOME_NAMES: dict[type, str] = {
     **OUTCOME_NAMES,
     DeadlinePassed: "deadline_exceeded",
     NoNodeReached: "unreachable",
     NothingSent: "overloaded",
+    Undecided: "undecided",
     IoFailed: "failed",
     DriverEnded: "failed",
 }

@@ -5,15 +5,19 @@ from the earliest time it could have arrived until its response is sent, includi
 
 A client-coordinated read is counted on the node that returns the value. Its fallback get is counted only if it fails.
 
+Each key of a chunk counts as a get, put or delete with the chunk's latency. A chunk that is rejected as a whole counts
+once, and so does a slow one in the slow log, under its first key.
+
 The latest slow requests are kept for `slowlog.py`. Watches and the waiters of a lock poll instead, and are not timed.
 """
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from zdynamo.core.durations import DurationRecorder
 from zdynamo.protocol import client
+from zdynamo.protocol.chunks import kind_of_keys
 from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.request_types import CHUNK_REQUESTS, DATA_REQUESTS, OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.statistics import RequestCounts
@@ -58,7 +62,8 @@ class RequestStatistics:
         self.siblings = 0  # Reads that returned more than one value.
         self.slow = deque[SlowRequest](maxlen=client.SLOW_ENTRIES_MAX)
         self.waited_ms = Counter[str]()  # The node's total waits by cause. `SlowLog` replaces it, and never changes it.
-        self._kinds = {kind: Tally(row.name) for kind, row in REQUEST_TYPES.items() if row.serves_data}
+        counted = {kind: row for kind, row in REQUEST_TYPES.items() if row.serves_data and kind not in CHUNK_REQUESTS}
+        self._kinds = {kind: Tally(row.name) for kind, row in counted.items()}
         self._ranges = Tally("range")  # The listings with values.
         self._others = Tally("other")  # The denied requests that serve no data.
         self._waiting: dict[bytes, Waiting] = {}  # By request ID, oldest first.
@@ -71,7 +76,7 @@ class RequestStatistics:
             if kind in DATA_REQUESTS:
                 is_counted = kind is client.Get and request.follows_vote
                 waiting[request.request] = kinds[kind], began_us, is_counted, request.bucket, request.key, waited_ms
-            elif kind in kinds:
+            elif kind in kinds or kind in CHUNK_REQUESTS:
                 tally = self._tally_of(request)
                 key = request.keys[0] if kind in CHUNK_REQUESTS else request.prefix
                 waiting[request.request] = tally, began_us, False, request.bucket, key, waited_ms
@@ -84,6 +89,8 @@ class RequestStatistics:
             self._tally_of(request).outcomes["refused"] += 1
 
     def _tally_of(self, request: client.ClientRequest) -> Tally:
+        if isinstance(request, client.ChunkRequest):
+            return self._kinds[kind_of_keys(request)]
         is_range = type(request) is client.ListKeys and request.with_values
         return self._ranges if is_range else self._kinds.get(type(request), self._others)
 
@@ -101,11 +108,22 @@ class RequestStatistics:
                 self.slow.append(SlowRequest(*names, began_us // 1000, duration_us // 1000, waited_ms, self.waited_ms))
             if is_counted and isinstance(response, client.Found | client.Absent):
                 continue
+            if type(response) is client.KeysServed:
+                self._count_keys(kind, response.results, duration_us)
+                continue
             kind.outcomes[outcome] += 1
             if outcome not in UNTIMED:
                 kind.durations.add(duration_us)
             if type(response) is client.Found and len(response.siblings) > 1:
                 self.siblings += 1
+
+    def _count_keys(self, tally: Tally, results: Sequence[Any], duration_us: int) -> None:
+        for kind, count in Counter(map(type, results)).items():
+            if outcome := OUTCOME_NAMES.get(kind):  # A key without a result counts when it arrives alone.
+                tally.outcomes[outcome] += count
+                if outcome not in UNTIMED:
+                    tally.durations.add_many(duration_us, count)
+        self.siblings += len([each for each in results if type(each) is client.Found and len(each.siblings) > 1])
 
     def requests(self) -> tuple[RequestCounts, ...]:
         """Return the statistics of every request type, including types with no requests."""

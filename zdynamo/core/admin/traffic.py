@@ -2,10 +2,12 @@
 
 The driver reports requests and responses only while `Traffic.samples` is not empty, so counting costs nothing at other
 times. As in `request_metrics.py`, a request counts on the node that receives it, whether or not it succeeds.
+Each key of a chunk counts as a request.
 """
 
 from collections.abc import Callable, Iterable
 from heapq import nlargest
+from itertools import chain
 
 from msgspec import Struct
 
@@ -15,7 +17,9 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect, Reply
 from zdynamo.core.records.record import CLIENT_BYTES
 from zdynamo.core.timers import NEVER
+from zdynamo.protocol.chunks import requests_of, responses_in
 from zdynamo.protocol.client import (
+    ChunkRequest,
     ClientAnswer,
     ClientRequest,
     DataRequest,
@@ -163,7 +167,8 @@ class Traffic(Service):
         self, requests: Iterable[ClientRequest], address: str, token_name: Callable[[bytes], str], began_us: int
     ) -> None:
         """Count the requests that arrived from an IP address, no earlier than `began_us`."""
-        for request in requests:
+        unpacked = (requests_of(each) if isinstance(each, ChunkRequest) else [each] for each in requests)
+        for request in chain.from_iterable(unpacked):
             if isinstance(request, Counted):
                 client_id = request.request[:CLIENT_BYTES].hex()
                 client = address.encode(), client_id.encode(), token_name(request.token).encode()
@@ -171,7 +176,7 @@ class Traffic(Service):
                     sample.on_request(request, client, began_us)
 
     def on_responses(self, responses: Iterable[ClientAnswer], now_us: int) -> None:
-        for response in responses:
+        for response in chain.from_iterable(map(responses_in, responses)):
             for sample in self.samples:
                 sample.on_response(response, now_us)
 

@@ -3,6 +3,11 @@
 A vote waits for the fsync of the register and the promise that it reports, regardless of the durability setting.
 """
 
+from collections.abc import Sequence
+from itertools import repeat
+from operator import attrgetter, itemgetter
+from typing import Any
+
 from msgspec.structs import replace
 
 from zdynamo.core.component import Handlers
@@ -13,7 +18,7 @@ from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import decode_register, header_in
 from zdynamo.core.replica.handlers import OnPeerRound
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.keyspace import looks_like_storage_key
+from zdynamo.protocol.keyspace import PREFIX_BYTES, looks_like_storage_key, partition_of_storage_key
 from zdynamo.protocol.linearizable import (
     BUNDLE_BYTES_MAX,
     Accept,
@@ -25,6 +30,12 @@ from zdynamo.protocol.linearizable import (
     RegisterVote,
     VoteResult,
 )
+
+ALIKE_MIN = 8  # The ballots of a smaller bundle rarely share a partition.
+
+_key_of = attrgetter("key")
+_prefix_of = itemgetter(slice(PREFIX_BYTES))
+_scope_of = attrgetter("layout", "term", "round")  # Within a partition, nothing else decides a vote on an `Accept`.
 
 
 class Acceptor(Service):
@@ -49,6 +60,9 @@ class Acceptor(Service):
 
     def on_ballots(self, sender: NodeId, message: Ballots) -> list[Effect]:
         """Vote on each key of a bundle."""
+        if len(message.group) >= ALIKE_MIN and self._accept_alike(message.group):
+            granted = BallotVotes(message.request, (None,) * len(message.group))
+            return [Send(sender, granted, after=self._store.syncs.requested)]
         effects = self._inspect(sender, message.group)
         if effects is None:
             return []
@@ -60,6 +74,24 @@ class Acceptor(Service):
             votes.append(vote)
         after = max(map(self._fsync_for, message.group, votes), default=0)
         return [*effects, Send(sender, BallotVotes(message.request, tuple(votes)), after)]
+
+    def _accept_alike(self, ballots: Sequence[Any]) -> bool:
+        """Store a bundle of `Accept` ballots that need no new promise, with one check for those of each partition.
+
+        If this returns False, each ballot needs its own vote. Storing one again changes nothing.
+        """
+        keys = list(map(_key_of, ballots))
+        if set(map(type, ballots)) != {Accept}:
+            return False
+        if not all(map(looks_like_storage_key, keys, repeat(self._placement.partitions))):
+            return False
+        scopes = zip(map(_prefix_of, keys), map(_scope_of, ballots), strict=True)
+        for ballot in dict(zip(scopes, ballots, strict=True)).values():
+            number = partition_of_storage_key(ballot.key)
+            is_current = ballot.term == self._votes.promised(number) and ballot.round == self._partitions[number].round
+            if not is_current or self._check(ballot, number, ballot.term) != "granted":
+                return False
+        return not any(map(self._replica.accept, ballots))
 
     def _fsync_for(self, ballot: Ballot, vote: RegisterVote | None) -> int:
         """Return the fsync that a vote waits for. A matching digest reports every register of the partition."""

@@ -17,7 +17,7 @@ from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.client import KEEP_TTL, Absent, Done, Found
 from zdynamo.protocol.cluster import Bucket
 from zdynamo.simulation.checks.history import Key, Operation, OperationKind
-from zdynamo.simulation.clients import RecordedCall, SimulatedClient
+from zdynamo.simulation.clients import BatchClient, RecordedCall, SimulatedClient
 from zdynamo.simulation.ranges import RangeReader
 from zdynamo.simulation.scripts import Scripts
 from zdynamo.simulation.simulator import Simulation
@@ -27,6 +27,8 @@ SHORT_TTL_MS = 4_000
 RANGE_THINK_MS = 600  # Twice the mean pause between two ranges of a client.
 MANY = 6  # A batch has up to this many registers, plus this many other keys.
 BURST = 20  # The number of keys in a burst. A client would read up to 16 directly, outside the plain lane.
+BATCH_KEYS = 12  # Enough for chunks. Some are registers, for which the other clients compete.
+BATCH_THINK_MS = 1_200  # Twice the mean pause between two batches.
 TTLS_MS = (1_000, 5_000, 20_000)  # For individual puts and touches.
 LONG_TTL_MS = 3_000_000  # Longer than a run, and shorter than the largest clock step.
 
@@ -94,6 +96,13 @@ class Workload:
                 Session(self, client, Random(random.getrandbits(64))).pause()
             if self.plan.grouped:
                 Scripts(simulation).start(self._read_ranges(client.name, Random(random.getrandbits(64))), client)
+        self._begin_batches(tuple(names), Random(random.getrandbits(64)))
+
+    def _begin_batches(self, names: tuple[str, ...], random: Random) -> None:
+        client = BatchClient(self.simulation, "batches", names, random, routes_randomly=random.random() < 0.3)
+        self.clients.append(client)
+        self.running += 1
+        BatchSession(self, client, Random(random.getrandbits(64))).pause()
 
     def _read_ranges(self, client: str, random: Random) -> StepsTo[None]:
         """Read ranges, and record a strict get of each key that they span."""
@@ -153,11 +162,12 @@ class Session:
             self._read_many: 6,
             self._burst: workload.plan.bursts,
         }
+        self._think_ms = workload.plan.think_ms
         self._session_key: Key | None = None  # The key that `_keep_alive` maintains.
 
     def pause(self) -> None:
         """Schedule the next action after a random think time."""
-        think_ms = 1 + int(self._random.random() * self._workload.plan.think_ms)
+        think_ms = 1 + int(self._random.random() * self._think_ms)
         self._simulation.at(self._simulation.time_ms + think_ms, self._begin)
 
     def _begin(self) -> None:
@@ -371,3 +381,31 @@ class Session:
 
     def _key(self, name: bytes, number: int) -> bytes:
         return (b"%s/%d" if self._workload.plan.grouped else b"%s-%d") % (name, number)
+
+
+class BatchSession(Session):
+    """A user of `put_many`, `get_many` and `delete_many`, whose requests travel in chunks."""
+
+    def __init__(self, workload: Workload, client: BatchClient, random: Random) -> None:
+        super().__init__(workload, client, random)
+        self._strict = False  # A chunk has the quorums of its bucket.
+        self._think_ms = BATCH_THINK_MS
+        self._actions = {self._put_batch: 3, self._read_batch: 2, self._delete_batch: 1}
+
+    def _put_batch(self) -> Steps:
+        ttl_ms = self._random.choice((LONG_TTL_MS, LONG_TTL_MS, *TTLS_MS))
+        yield self._batch(lambda key: self._put(key, None, ttl_ms=None if key[0] == SHORT else ttl_ms))
+
+    def _read_batch(self) -> Steps:
+        yield self._batch(self._read_call)
+
+    def _delete_batch(self) -> Steps:
+        yield self._batch(lambda key: self._delete(key, None))
+
+    def _batch(self, make: Callable[[Key], RecordedCall]) -> list[RecordedCall]:
+        bucket, registers = self._register()[0], self._workload.plan.keys
+        names = (self._key(b"register" if number < registers else b"batch", number) for number in range(BATCH_KEYS))
+        calls = [make((bucket, name)) for name in names]
+        for operation, _ in calls:
+            operation.deadline_ms = calls[0][0].deadline_ms
+        return calls

@@ -11,8 +11,8 @@ size is the throughput times the acceptable latency. The rules are:
 4. It shrinks if calls queue for a quarter of their time to spare, so that many clients meet their deadlines.
 5. A call that takes much longer than the others is waiting for a fault, and gives up its place.
 
-Large values and ranges count as several calls. The size of a range is estimated from recent pages, so after many small
-pages, one window of large pages can start together.
+Chunks, large values and ranges count as several calls. The size of a range is estimated from recent pages, so after
+many small pages, one window of large pages can start together.
 """
 
 from itertools import takewhile

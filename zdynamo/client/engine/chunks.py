@@ -1,0 +1,207 @@
+"""Turns the requests of a batch into calls, and combines those that differ only in keys and values into *chunks*.
+
+A chunk is one call that makes the first attempts of many keys. Whatever it does not decide continues in ordinary calls,
+so the rules for failures exist only for those (`attempts.py`):
+
+    Event                                        Each affected key
+    The node has not executed the key            Returns to its batch, as a new call
+    The node reports a failure of the key        Continues as the call whose first attempt has failed in that way
+    The connection breaks, or failover is due    Continues as the call whose first attempt is unanswered
+
+In the last two cases, the call keeps the key's request ID and the chunk's times, so that no write is applied twice.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from itertools import chain, zip_longest
+from math import ceil
+from operator import attrgetter
+from typing import Any
+
+from msgspec.structs import fields
+
+from zdynamo.client.engine.calls import Batch, Call, Chunk, Failure, positions_of
+from zdynamo.client.engine.direct_reads import is_large_batch
+from zdynamo.client.engine.flow.limits import value_bytes_of
+from zdynamo.client.engine.policy import chunk_policy
+from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
+from zdynamo.protocol.chunks import key_requests
+from zdynamo.protocol.client import (
+    CHUNK_KEYS_MAX,
+    CHUNK_LEVEL,
+    KEEP_TTL,
+    Absent,
+    Delete,
+    Done,
+    Found,
+    Get,
+    GetKeys,
+    Put,
+    WriteKeys,
+    value_bytes_in,
+)
+from zdynamo.protocol.keyspace import partitions_of
+from zdynamo.protocol.traces import is_sampled
+
+PLANNED_MAX = 4_096  # Further requests of a batch get their calls later, which bounds memory and the length of a turn.
+BATCH_MIN = 8  # A smaller batch gains too little.
+WRITES_MAX = 256  # In one chunk. A node serves nothing else while it writes them.
+CHUNK_BYTES_MAX = 128 * 2**10  # Of the keys and values in one chunk. For gets, the size of the values is an estimate.
+WINDOW_SHARE_MAX = 1 / 3  # Each key takes a place in the window. One chunk must leave places for other nodes.
+WINDOW_SHARE_MIN = 1 / 8  # A chunk may be this large even if fewer places are free.
+SUCCESSES = frozenset({Found, Absent, Done})
+
+# The fields that a chunk has for each key, and those that its keys share. All other fields must have their defaults.
+OWN_FIELDS = ("key", "value", "content_type")
+SHARED_FIELDS = ("request", "cluster", "deadline_ms", "bucket", "ttl_ms", "trace", "token")
+OPTIONS_OF = {
+    kind: attrgetter(*(name for name in kind.__struct_fields__ if name not in OWN_FIELDS))
+    for kind in (Get, Put, Delete)
+}
+DEFAULTS = {
+    kind: {each.name: each.default for each in fields(kind) if each.name not in OWN_FIELDS + SHARED_FIELDS}
+    for kind in OPTIONS_OF
+}
+_key_of, _value_of, _content_type_of = map(attrgetter, OWN_FIELDS)
+
+
+def plan_calls(batch: Batch[Any], routes: Routes, bytes_max: int) -> None:
+    """Give the next requests of a batch their calls. No chunk has more than `bytes_max` of values.
+
+    Before the first topology, this plans one request at a time, so that the later ones can still share chunks.
+    """
+    positions = range(batch.planned, len(batch.requests))[: PLANNED_MAX if routes.topology else 1]
+    batch.planned = positions.stop
+    requests = batch.requests[positions.start : positions.stop]
+    if not _can_share(requests, routes):
+        batch.ready += single_calls(batch, positions)
+        return
+    bytes_max = min(bytes_max, CHUNK_BYTES_MAX)
+    by_group = [_calls_of(batch, group, routes, bytes_max) for group in _groups(requests, positions, routes)]
+    batch.ready += filter(None, chain.from_iterable(zip_longest(*by_group)))  # The groups take turns.
+
+
+def fit_to_window(batch: Batch[Any], window_size: float, load: int) -> None:
+    """Divide the batch's next call, a chunk, if it would take too much of the window. The rest waits for its turn."""
+    positions = positions_of(batch.ready[0])
+    keys_max = ceil(min(WINDOW_SHARE_MAX * window_size, max(WINDOW_SHARE_MIN * window_size, window_size - load)))
+    if len(positions) > keys_max:
+        size = min(keys_max, ceil(len(positions) / 2))
+        batch.ready[0] = _chunk_of(batch, list(positions[:size]))
+        batch.ready.append(_chunk_of(batch, list(positions[size:])))
+
+
+def single_calls(batch: Batch[Any], positions: Iterable[int]) -> list[Call[Any]]:
+    """Return an ordinary call for each of these requests of a batch."""
+    requests = batch.requests
+    return [
+        Call(
+            requests[position], batch=batch, position=position, value_bytes=value_bytes_of(requests[position]),
+            deadline_ms=batch.deadline_ms, due_ms=batch.due_ms, read=batch.read,
+            fails_fast_at_ms=batch.fails_fast_at_ms,
+        )
+        for position in positions
+    ]  # fmt: skip
+
+
+def record_results(chunk: Chunk, results: Sequence[Any], routes: Routes) -> tuple[dict[int, Failure], list[int]]:
+    """Pass the successes to the batch. Return the failures by index, and the positions of the unexecuted keys."""
+    kinds, outcomes = set(map(type, results)), chunk.batch.outcomes
+    if Found in kinds:
+        routes.last_read_bytes = value_bytes_in([next(each for each in results if type(each) is Found)])
+    if kinds <= SUCCESSES:
+        outcomes.update(zip(chunk.positions, results, strict=True))
+        return {}, []
+    failures, unexecuted = {}, []
+    for index, (position, result) in enumerate(zip(chunk.positions, results, strict=True)):
+        if result is None:
+            unexecuted.append(position)
+        elif type(result) in SUCCESSES:
+            outcomes[position] = result
+        else:
+            failures[index] = result
+    return failures, unexecuted
+
+
+def continuations(chunk: Chunk, indexes: Collection[int]) -> list[Call[Any]]:
+    """Return the calls for these keys of a chunk that has been sent. The chunk counts as their open first attempt."""
+    calls = single_calls(chunk.batch, [chunk.positions[index] for index in indexes])
+    ids = key_requests(chunk.id, len(chunk.positions)) if calls else []
+    for call, index in zip(calls, indexes, strict=True):
+        call.id = ids[index]
+        call.issued_ms = chunk.issued_ms
+        call.due_ms = chunk.due_ms  # A retried put derives its start from this.
+        call.sent = call.attempts_open = 1
+        call.state = "sent"
+        call.link = chunk.link
+        call.tried = chunk.tried
+        call.stalled_at = chunk.stalled_at
+    return calls
+
+
+def _can_share(requests: Sequence[Any], routes: Routes) -> bool:
+    """Return True if the nodes serve chunks, and a chunk can express each of these requests."""
+    first, kind = requests[0], type(requests[0])
+    if len(requests) < BATCH_MIN or kind not in OPTIONS_OF or routes.level < CHUNK_LEVEL or not routes.partitions:
+        return False
+    if kind is Get and not is_large_batch(requests, is_linearizable=first.bucket in routes.linearizable):
+        return False
+    if (first.trace and is_sampled(first.trace)) or (kind is Put and first.ttl_ms == KEEP_TTL):
+        return False  # A traced batch shows the replicas of each key.
+    if any(getattr(first, name) != default for name, default in DEFAULTS[kind].items()):
+        return False
+    return set(map(type, requests)) == {kind} and len(set(map(OPTIONS_OF[kind], requests))) == 1
+
+
+def _groups(requests: Sequence[Any], positions: range, routes: Routes) -> Iterable[list[int]]:
+    """Group the positions of requests by their owners and preferred node, and within a group by partition.
+
+    The keys of a chunk then need the same quorum, so that none waits for a fault that only concerns another.
+    """
+    first = requests[0]
+    partitions = partitions_of(first.bucket.encode(), map(_key_of, requests), len(routes.partitions), routes.grouped)
+    by_partition = defaultdict[int, list[int]](list)
+    for partition, position in zip(partitions, positions, strict=True):
+        by_partition[partition].append(position)
+    by_owners = defaultdict[tuple[Link, ...], list[int]](list)
+    for partition, members in by_partition.items():
+        by_owners[routes.partitions[partition]] += members
+    first_node = chunk_policy(GetKeys if type(first) is Get else WriteKeys, first.bucket, routes).first_node
+    by_node = defaultdict[object, list[int]](list)
+    for owners, members in by_owners.items():
+        node = None if first_node == "any_near" else routes.pick(first, first_node, (), owners)
+        by_node[frozenset(owners), node] += members
+    return by_node.values()
+
+
+def _calls_of(batch: Batch[Any], positions: list[int], routes: Routes, bytes_max: int) -> Sequence[Call[Any]]:
+    """Divide a group evenly into chunks. A lone key, and a group with large values, get ordinary calls."""
+    requests: list[Any] = list(map(batch.requests.__getitem__, positions))
+    kind = type(requests[0])
+    entry_bytes = max(map(len, map(_key_of, requests)))
+    entry_bytes += max(map(len, map(_value_of, requests))) if kind is Put else routes.last_read_bytes * (kind is Get)
+    keys_max = min(len(requests), CHUNK_KEYS_MAX if kind is Get else WRITES_MAX, bytes_max // max(1, entry_bytes))
+    if keys_max < 2 or entry_bytes > SMALL_BYTES_MAX:
+        return single_calls(batch, positions)
+    size = ceil(len(requests) / ceil(len(requests) / keys_max))
+    return [_chunk_of(batch, positions[start : start + size]) for start in range(0, len(positions), size)]
+
+
+def _chunk_of(batch: Batch[Any], positions: list[int]) -> Chunk:
+    requests: list[Any] = list(map(batch.requests.__getitem__, positions))
+    first = requests[0]
+    header = first.request, first.cluster, first.deadline_ms, first.bucket, tuple(map(_key_of, requests))
+    request: GetKeys | WriteKeys
+    value_bytes = 0
+    if type(first) is Get:
+        request = GetKeys(*header, first.trace, first.token)
+    elif type(first) is Delete:
+        request = WriteKeys(*header, "delete", trace=first.trace, token=first.token)
+    else:
+        values, types = tuple(map(_value_of, requests)), tuple(map(_content_type_of, requests))
+        request = WriteKeys(*header, "put", values, types, first.ttl_ms, trace=first.trace, token=first.token)
+        value_bytes = sum(map(len, values))
+    return Chunk(
+        request, batch=batch, positions=positions, value_bytes=value_bytes,
+        deadline_ms=batch.deadline_ms, due_ms=batch.due_ms, read=batch.read, fails_fast_at_ms=batch.fails_fast_at_ms,
+    )  # fmt: skip

@@ -1,0 +1,82 @@
+"""Serves the chunks of ordinary buckets. Each key becomes the request that it stands for, and takes the usual path.
+
+Such a chunk saves the admission and the response of each key. It is answered once its last key has a result.
+"""
+
+from bisect import bisect_right
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import accumulate, repeat
+from operator import attrgetter
+from typing import Any
+
+from zdynamo.core.congestion import SMALL_BYTES
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.chunks import undecided
+from zdynamo.core.coordinator.dispatch import Dispatcher
+from zdynamo.core.events import Effect, Reply
+from zdynamo.protocol.chunks import requests_of
+from zdynamo.protocol.client import ChunkRequest, Found, GetKeys, KeysServed, value_bytes_in
+from zdynamo.protocol.keyspace import storage_keys
+from zdynamo.protocol.peer import DataAnswer
+
+RESPONSE_BYTES_MAX = 2**20  # Once a response has this many bytes of values, its remaining keys are left undecided.
+
+
+class Collector:
+    """The origin of a chunk's requests. It passes their responses, in order, to `on_complete`."""
+
+    def __init__(self, requests: Sequence[Any], on_complete: Callable[[list[Any]], list[Effect]]) -> None:
+        self._responses: dict[bytes, DataAnswer | None] = dict.fromkeys(map(attrgetter("request"), requests))
+        self._missing = len(requests)
+        self._on_complete = on_complete
+
+    def __call__(self, response: DataAnswer) -> list[Effect]:
+        self._responses[response.request] = response
+        self._missing -= 1
+        return [] if self._missing else self._on_complete(list(self._responses.values()))
+
+
+class PlainChunks(Service):
+    """Serves `GetKeys` and `WriteKeys` in all buckets that are not linearizable."""
+
+    def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
+        super().__init__(context)
+        self._dispatcher = dispatcher
+
+    def begin(self, client: bytes, chunk: ChunkRequest, due_ms: int) -> list[Effect]:
+        """Begin the request of each key, as far as the limit on requests allows."""
+        if client in self._congestion.clients.exhausted:
+            return undecided(client, chunk)
+        placement, dispatcher, lane = self._placement, self._dispatcher, self._dispatcher.lane
+        requests = requests_of(chunk)[: self._pending.free_requests(self._limits)]
+        keys = storage_keys(chunk.bucket.encode(), chunk.keys, placement.partitions, placement.grouped)
+        origin = Collector(requests, partial(self._respond, client, chunk, keys))
+        dispatcher.batch_keys()
+        effects: list[Effect] = []
+        leader = None
+        for request, key in zip(requests, keys, strict=False):
+            if leader is None or not lane.join(origin, request, key, leader):
+                effects += dispatcher.route(origin, request, due_ms)
+                leader = lane.follow(request) or leader
+        return effects
+
+    def _respond(self, client: bytes, chunk: ChunkRequest, keys: list[bytes], results: list[Any]) -> list[Effect]:
+        """Respond after every fsync for which the response to any of the keys would have waited."""
+        syncs = self._store.syncs
+        if type(chunk) is GetKeys:
+            results = self._within_budget(client, results)
+            fsync = max(map(syncs.unsynced.get, keys, repeat(0)))
+        else:
+            fsync = max(syncs.awaited, syncs.last_commit, syncs.requested)
+        return [Reply(client, KeysServed(chunk.request, (*results, *repeat(None, len(keys) - len(results)))), fsync)]
+
+    def _within_budget(self, client: bytes, results: list[Any]) -> list[Any]:
+        """Return the first results, as far as the response and the client's connection have space for them."""
+        size = value_bytes_in([each for each in results if type(each) is Found])
+        if size > RESPONSE_BYTES_MAX:
+            sizes = list(accumulate(value_bytes_in([each]) if type(each) is Found else 0 for each in results))
+            results = results[: bisect_right(sizes, RESPONSE_BYTES_MAX) + 1]
+            size = sizes[len(results) - 1]
+        fits = size <= SMALL_BYTES or self._congestion.clients.reserve(client, size, self._limits.in_flight_bytes_max)
+        return results if fits else []
