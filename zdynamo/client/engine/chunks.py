@@ -166,7 +166,7 @@ def _groups(requests: Sequence[Any], positions: range, routes: Routes) -> Iterab
     by_owners = defaultdict[tuple[Link, ...], list[int]](list)
     for partition, members in by_partition.items():
         by_owners[routes.partitions[partition]] += members
-    first_node = chunk_policy(GetKeys if type(first) is Get else WriteKeys, first.bucket, routes).first_node
+    first_node = chunk_policy(type(first), first.bucket, routes).first_node
     by_node = defaultdict[object, list[int]](list)
     for owners, members in by_owners.items():
         node = None if first_node == "any_near" else routes.pick(first, first_node, (), owners)
