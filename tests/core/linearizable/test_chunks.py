@@ -82,7 +82,7 @@ def test_a_term_that_is_not_prepared_does_not_build_on_an_old_copy():
     owners = prepared()
     owners.run(owners.put("b", b"missed", KEYS[0]), "bc")
     owners.advance(100)
-    owners.run(owners.put("a", b"v"), "ac")
+    assert owners.read("ac") == b"v"  # Now `a` holds a later term, but lacks a register.
 
     assert kinds(owners.run(write(owners, operation="delete"), "abc")) == {type(None)}
 
