@@ -55,4 +55,4 @@ def test_a_listing_uses_the_known_topology_unless_the_bucket_is_grouped(is_group
 
     fetch = Listing("shop", "g/", None, None, 1_000, known_topology=lambda: known).fetch()
 
-    assert type(fetch.requests[0] if first is SurveyKeys else fetch.request) is first
+    assert type(fetch.requests[-1] if first is SurveyKeys else fetch.request) is first
