@@ -114,3 +114,12 @@ def test_the_keys_beyond_the_limit_on_bytes_are_undecided_and_not_absent():
     owners.run(owners.put("a", bytes(SCAN_BYTES), b"1"), "abc")
 
     assert [type(each) for each in served(owners, "ab", b"0", b"1", b"3")] == [Absent, Found, type(None)]
+
+
+def test_a_repeated_key_does_not_multiply_a_large_value():
+    owners = with_values(b"x")
+    owners.run(owners.put("a", bytes(2**20), b"y"), "abc")
+
+    results = served(owners, "ab", b"x", *[b"y"] * 100)
+
+    assert [type(each) for each in results] == [Found, Found] + [type(None)] * 99

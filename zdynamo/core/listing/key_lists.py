@@ -8,11 +8,12 @@ A result must also have two properties of a get that a page lacks, so the condit
 """
 
 from functools import partial
-from itertools import takewhile
+from itertools import repeat, takewhile
 from math import inf
 
 from msgspec.structs import replace
 
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.chunks import undecided
@@ -81,4 +82,6 @@ class KeyLists(Service):
             if key[0] << 8 | key[1] in held and key not in doubtful and (reached is None or key <= reached)
         }
         self._counters["linearizable.reads"] += len(results)
-        return [Reply(client, KeysServed(chunk.request, tuple(map(results.get, keys))), self._store.syncs.requested)]
+        # The budget counts each value once, so the repetitions of a key are undecided unless all values are small.
+        served = map(results.pop if comparison.result_bytes > SMALL_BYTES else results.get, keys, repeat(None))
+        return [Reply(client, KeysServed(chunk.request, tuple(served)), self._store.syncs.requested)]
