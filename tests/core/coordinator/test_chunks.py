@@ -1,6 +1,9 @@
+import tracemalloc
+
 import pytest
 from msgspec.structs import replace
 from support.nodes import A_FIRST, WALL_MS, LoneNode, request_id, responses, view
+from support.owners import Owners
 
 from zdynamo.core.buckets.catalog import _drop_slot
 from zdynamo.core.coordinator import plain_chunks
@@ -8,9 +11,9 @@ from zdynamo.core.coordinator.admission import ATTEMPT_AGE_MS_MAX
 from zdynamo.core.events import Reply, Send, Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.chunks import key_requests
-from zdynamo.protocol.client import Absent, Done, Found, GetKeys, KeysServed, OutcomeUnknown, Refused, WriteKeys
+from zdynamo.protocol.client import Absent, Done, Found, GetKeys, KeysServed, OutcomeUnknown, Put, Refused, WriteKeys
 from zdynamo.protocol.levels import NEWEST, OLDEST
-from zdynamo.protocol.peer import FetchReplicas, ReplicasAgreed, StoreReplicas
+from zdynamo.protocol.peer import FetchReplica, FetchReplicas, ReplicaFetched, ReplicasAgreed, StoreReplicas
 from zdynamo.protocol.refusals import RefusalCause
 
 GETS = GetKeys(request_id(1), "", 1_000, "default", (b"a", b"b"))
@@ -82,6 +85,28 @@ def test_the_values_beyond_the_size_of_a_response_are_undecided(monkeypatch):
     [served] = responses(agreed(node, node.submit(GETS), FetchReplicas))
 
     assert [type(each) for each in served.results] == [Found, type(None)]
+
+
+def test_a_chunk_that_waits_for_one_key_keeps_only_the_values_of_its_response():
+    owners, keys = Owners("abc", "abcd"), tuple(bytes([each]) for each in range(12))
+    for key in keys:
+        owners.send("a", Put(owners.next_id(), "", 5_000, "default", key, bytes(2**20), ""))
+        owners.flow("abc", object)
+    request = owners.send("d", GetKeys(owners.next_id(), "", 5_000, "default", keys))
+    delayed = [each for each in owners.in_flight if each[2].key.endswith(keys[0])]
+    owners.in_flight = [each for each in owners.in_flight if each not in delayed]
+
+    tracemalloc.start()
+    try:
+        owners.flow("abcd", (FetchReplica, ReplicaFetched))
+        kept_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    owners.deliver(delayed)
+    owners.flow("abcd", (ReplicaFetched,))
+
+    assert kept_bytes < 4 * 2**20
+    assert [type(each) for each in owners.response(request).results].count(Found) == 2
 
 
 @pytest.mark.parametrize(("chunk", "kind"), [(PUTS, StoreReplicas), (GETS, FetchReplicas)])

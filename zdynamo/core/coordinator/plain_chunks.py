@@ -3,10 +3,9 @@
 Such a chunk saves the admission and the response of each key. It is answered once its last key has a result.
 """
 
-from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import accumulate, repeat
+from itertools import repeat
 from operator import attrgetter
 from typing import Any
 
@@ -20,19 +19,28 @@ from zdynamo.protocol.client import ChunkRequest, Found, GetKeys, KeysServed, va
 from zdynamo.protocol.keyspace import storage_keys
 from zdynamo.protocol.peer import DataAnswer
 
-RESPONSE_BYTES_MAX = 2**20  # Once a response has this many bytes of values, its remaining keys are left undecided.
+RESPONSE_BYTES_MAX = 2**20  # Once a response has this many bytes of values, keys with further values are undecided.
 
 
 class Collector:
-    """The origin of a chunk's requests. It passes their responses, in order, to `on_complete`."""
+    """The origin of a chunk's requests. It passes their responses, in order, to `on_complete`.
+
+    It discards the values beyond `RESPONSE_BYTES_MAX` as they arrive, because no other limit counts a finished read.
+    """
 
     def __init__(self, requests: Sequence[Any], on_complete: Callable[[list[Any]], list[Effect]]) -> None:
         self._responses: dict[bytes, DataAnswer | None] = dict.fromkeys(map(attrgetter("request"), requests))
         self._missing = len(requests)
+        self._value_bytes = 0
         self._on_complete = on_complete
 
     def __call__(self, response: DataAnswer) -> list[Effect]:
-        self._responses[response.request] = response
+        if type(response) is not Found:
+            self._responses[response.request] = response
+        elif self._value_bytes <= RESPONSE_BYTES_MAX:
+            self._responses[response.request] = response
+            for sibling in response.siblings:
+                self._value_bytes += len(sibling.value)
         self._missing -= 1
         return [] if self._missing else self._on_complete(list(self._responses.values()))
 
@@ -72,11 +80,7 @@ class PlainChunks(Service):
         return [Reply(client, KeysServed(chunk.request, (*results, *repeat(None, len(keys) - len(results)))), fsync)]
 
     def _within_budget(self, client: bytes, results: list[Any]) -> list[Any]:
-        """Return the first results, as far as the response and the client's connection have space for them."""
+        """Return the results, or none if the client's connection has no space for them."""
         size = value_bytes_in([each for each in results if type(each) is Found])
-        if size > RESPONSE_BYTES_MAX:
-            sizes = list(accumulate(value_bytes_in([each]) if type(each) is Found else 0 for each in results))
-            results = results[: bisect_right(sizes, RESPONSE_BYTES_MAX) + 1]
-            size = sizes[len(results) - 1]
         fits = size <= SMALL_BYTES or self._congestion.clients.reserve(client, size, self._limits.in_flight_bytes_max)
         return results if fits else []
