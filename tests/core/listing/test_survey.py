@@ -5,6 +5,7 @@ from itertools import islice
 import pytest
 from msgspec.structs import replace
 from support.nodes import LoneNode, sent
+from support.owners import Owners
 
 from zdynamo import errors
 from zdynamo.client.api.validation import UNSENT
@@ -13,7 +14,8 @@ from zdynamo.client.engine.outcomes import raw_outcome
 from zdynamo.core.listing.pages import SCAN_BYTES
 from zdynamo.protocol.client import Get, ListKeys, SurveyKeys
 from zdynamo.protocol.keyspace import storage_key
-from zdynamo.protocol.peer import ReplicaSurveyed, SurveyReplica
+from zdynamo.protocol.levels import NEWEST, OLDEST
+from zdynamo.protocol.peer import CompareSelection, ReplicaSurveyed, SelectionCompared, SurveyReplica
 from zdynamo.testkit import simulate
 
 PARTITIONS = 4
@@ -189,3 +191,17 @@ def test_an_owner_with_the_same_merkle_root_reads_no_record(kind):
 
     assert [key for key, _ in page.found] == [b"k"]
     assert not db.node_status("a").counters.get("gets")
+
+
+@pytest.mark.parametrize("level", [NEWEST, OLDEST], ids=["level 7", "level 6"])
+@pytest.mark.parametrize(("is_waiting", "listed"), [(False, ((0, ()),)), (True, ())])
+def test_an_owner_that_waits_for_its_peers_does_not_count(monkeypatch, level, is_waiting, listed):
+    monkeypatch.setattr(Owners, "level", level)
+    owners = Owners()
+    owners.adopt("b", listens=is_waiting, is_verified=not is_waiting)
+
+    request = owners.send("a", SurveyKeys(owners.next_id(), "", 5_000, "default", 0))
+    owners.flow("ab", (CompareSelection, SelectionCompared, SurveyReplica, ReplicaSurveyed))
+    owners.advance(500, "a")
+
+    assert owners.response(request).partitions == listed

@@ -205,6 +205,8 @@ class ListSurveys(Service, Handler):
         is_valid = 0 < len(bucket) <= BUCKET_BYTES_MAX and message.partition >= 0
         if not is_valid or message.layout != self._placement.layout or self._buckets.unavailable(message.bucket):
             return ()
+        if self._placement.awaits_members:  # The local copy may be old.
+            return ()
         listings = self._listings_of(message.bucket)
         lists: list[tuple[int, ReplicaListed]] = []
         records = size = 0
