@@ -259,14 +259,16 @@ def test_a_batch_acknowledgement_is_void_when_its_process_exits() -> None:
     assert response_types(short) == {}
 
 
-def test_a_late_acknowledgement_is_void_once_gossip_has_reported_a_restart() -> None:
+@pytest.mark.parametrize("hellos", [0, 1])
+def test_a_late_acknowledgement_is_void_once_gossip_has_reported_a_restart(hellos) -> None:
     node = LoneNode()
+    greeting = [node.hello("b")] * hellos
     request = grouped(node.submit(*puts(b"one", b"two"))).request
     a, b, c = node.view.members
     restarted = replace(b, record=replace(b.record, generation=2, version=2))
 
     node.step(ViewChanged(replace(node.view, number=2, members=(a, restarted, c))))
-    late = node.receive("b", ReplicasAgreed(request))
+    late = node.receive("b", *greeting, ReplicasAgreed(request))
 
     assert response_types(late) == {}
 

@@ -179,7 +179,8 @@ class Handshakes(Component):
                 return (), self._refuse(frame, hello, problem)
             if hello.level.prepared > self._placement.view.level.prepared:
                 return (), [ToRouter(frame.cluster, frame.sender, hello)]  # The level is stored before any of its data.
-            return frame.messages, []
+            is_former = frame.sender_generation < self.generation_of(sender)
+            return ((hello,) if is_former else frame.messages), []
         self._counters["frames.unexpected"] += 1
         return (), self.repeat_hello(sender)
 

@@ -103,7 +103,7 @@ class Marks(Component):
         sender = frame.sender
         generation = frame.sender_generation
         written = frame.written
-        if written and written > self.journal.awaited.get(process := (sender, generation), 0):
+        if written and LIMIT > written > self.journal.awaited.get(process := (sender, generation), 0):
             self.journal.awaited[process] = written
         if not 0 < frame.mark < LIMIT:
             return True
