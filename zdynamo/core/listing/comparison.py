@@ -233,7 +233,7 @@ class Comparisons(Service, Handler):
     def _scan(self, selection: Selection, partitions: list[int]) -> Iterator[tuple[bytes, bytes | None]]:
         store, start, end = self._store, selection.start, selection.end
         if selection.keys:
-            keys = list(compress(selection.keys, map(set(partitions).__contains__, partitions_of(selection.keys))))
+            keys = list(compress(selection.keys, map(set(partitions).__contains__, partitions_in(selection.keys))))
             store.prefetch(keys)
             return filter(itemgetter(1), zip(keys, map(store.get, keys), strict=True))
         if selection.reverse:
@@ -245,7 +245,7 @@ class Comparisons(Service, Handler):
         )
 
 
-def partitions_of(keys: Iterable[bytes]) -> Iterator[int]:
+def partitions_in(keys: Iterable[bytes]) -> Iterator[int]:
     """Iterate over the partition of each storage key."""
     return map(int.from_bytes, map(itemgetter(slice(PREFIX_BYTES)), keys))
 

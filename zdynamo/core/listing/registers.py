@@ -23,7 +23,7 @@ from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.commands import read
 from zdynamo.core.listing.base import Listing, Listings
-from zdynamo.core.listing.comparison import Comparison, Comparisons, Rows, partitions_of
+from zdynamo.core.listing.comparison import Comparison, Comparisons, Rows, partitions_in
 from zdynamo.core.listing.pages import SCAN_BYTES, without_hidden
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import SEQUENCE_BITS, Envelope, Register, decode_header, decode_payload, envelopes_of
@@ -94,7 +94,7 @@ class RegisterComparisons(Comparisons):
         """Doubt each register for whose term some voter does not vouch."""
         summaries = comparison.summaries
         terms = list(map(itemgetter(1), summaries.values()))
-        first_terms = map(comparison.highest_epochs().get, partitions_of(summaries), repeat(NO_TERM))
+        first_terms = map(comparison.highest_epochs().get, partitions_in(summaries), repeat(NO_TERM))
         comparison.doubtful.update(compress(summaries, map(lt, terms, first_terms)))
         comparison.doubtful.update(compress(summaries, map(not_, terms)))  # Those with `NO_TERM`.
 

@@ -16,7 +16,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.quorum import listing_quorum
 from zdynamo.core.events import Effect, Reply
-from zdynamo.core.listing.comparison import Comparison, Comparisons, partitions_of, select_prefix
+from zdynamo.core.listing.comparison import Comparison, Comparisons, partitions_in, select_prefix
 from zdynamo.core.listing.pages import without_hidden
 from zdynamo.protocol.client import SURVEY_PARTITIONS, Found, KeysSurveyed, SurveyKeys
 from zdynamo.protocol.keyspace import PREFIX_BYTES, partition_of_storage_key
@@ -62,7 +62,7 @@ class Surveys(Service):
         for key in comparison.doubtful:
             listed.pop(partition_of_storage_key(key), None)
         live = list(comparison.live_keys())
-        keys = without_hidden(compress(live, map(listed.__contains__, partitions_of(live))), placement)
+        keys = without_hidden(compress(live, map(listed.__contains__, partitions_in(live))), placement)
         name_of = itemgetter(slice(PREFIX_BYTES + 1 + len(comparison.selection.bucket.encode()), None))
         for prefix, group in groupby(sorted(keys), itemgetter(slice(PREFIX_BYTES))):
             listed[int.from_bytes(prefix)] = tuple(map(name_of, group))
