@@ -11,7 +11,7 @@ from msgspec.structs import asdict, replace
 def row(*, served=70, lag_ms=0.0, recovery_s=1.0):
     interval = summarize(Trace([Call(0, 0.1)] * served), Usage(0), Usage(1))
     load = overload.Load(times=5, lag_ms=lag_ms, **asdict(interval))
-    return overload.Row("zdynamo", "ordinary", 100, 50, [load], failing_s=0.5, recovery_s=recovery_s)
+    return overload.Row("zdynamo", "ordinary", 100, 50, [load], failing_s=[0.5], recovery_s=[recovery_s])
 
 
 @pytest.mark.parametrize(
@@ -45,12 +45,13 @@ def test_the_section_shows_the_goodput_as_a_share_of_the_capacity():
 
     _, _, table, *_ = render(overload.Result(40, 0.25, 12, 4, rows))
 
-    assert table.splitlines()[2:] == ["| Ordinary | 100 | 50 | 70% | 0.5 | None within 12 |"]
+    assert table.splitlines()[2:] == ["| Ordinary | 100 | 50 | 70% | 0.5 | none |"]
 
 
 @pytest.mark.release
 def test_a_small_run_stays_within_its_share_of_a_core():
     options = overload.Options(buckets=["ordinary"], times=[1], clients=4, cores=0.5, seconds=4, pause=0.5, keys=100)
+    options.pauses = 1
 
     [result] = overload.run(options).results
 

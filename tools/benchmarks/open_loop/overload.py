@@ -3,8 +3,8 @@
 Three RocksDB nodes share a fraction of one core, so that clients on the same machine can overload them. The clients
 have the lowest priority, and therefore take no CPU time from the nodes. The capacity is the goodput of one client with
 256 calls in flight. The shared capacity divides those calls among all clients, and is lower, because their frames are
-smaller. Then all clients send gets and puts regardless of the responses: at half the shared capacity around the pause,
-and afterwards at each multiple of the full capacity in turn, without a rest.
+smaller. Then all clients send gets and puts regardless of the responses: at half the shared capacity around the
+pauses, and afterwards at each multiple of the full capacity in turn, without a rest.
 
 Exits with 1 if this checkout serves less than 60% of the capacity or needs more than 5 s to recover, or if the clients
 fall behind their schedule.
@@ -61,6 +61,7 @@ class Options(Struct):
     cores: Annotated[float, "share of one core for all nodes together"] = 0.25
     seconds: Annotated[float, "duration of each load, and of the wait for the recovery"] = 12.0
     pause: Annotated[float, "duration of the pause"] = 4.0
+    pauses: Annotated[int, "number of pauses; the median is checked"] = 3
     keys: Keys = 10_000
     baseline: targets.Baselines = ()
 
@@ -80,8 +81,8 @@ class Row(Struct):
     capacity_s: float
     shared_capacity_s: float
     loads: list[Load]
-    failing_s: float | None  # From the end of the pause until new calls succeed. None if they do not within --seconds.
-    recovery_s: float | None  # Until they are also as fast as before.
+    failing_s: list[float | None]  # From the end of each pause until new calls succeed. None if not within --seconds.
+    recovery_s: list[float | None]  # Until they are also as fast as before.
 
 
 class Result(CheckedResult):
@@ -117,8 +118,11 @@ def find_problems(row: Row) -> Iterator[str]:
             yield f"{where}: the clients of {row.system} started calls {load.lag_ms:,.0f} ms late: lower --cores"
         if row.system == CURRENT and load.served_s < GOODPUT_SHARE_MIN * min(1.0, load.times) * row.capacity_s:
             yield f"{where}: the goodput is only {load.served_s / row.capacity_s:.0%} of the capacity"
-    if row.system == CURRENT and (row.recovery_s is None or row.recovery_s > RECOVERY_SECONDS_MAX):
-        yield f"{row.bucket}: the cluster did not recover from the pause within {RECOVERY_SECONDS_MAX:g} s"
+    if (
+        row.system == CURRENT
+        and median(inf if each is None else each for each in row.recovery_s) > RECOVERY_SECONDS_MAX
+    ):
+        yield f"{row.bucket}: the cluster did not recover from the pauses within {RECOVERY_SECONDS_MAX:g} s"
 
 
 def find_recovery_s(calls: Sequence[Call], undisturbed_s: float, resumed_at_s: float, until_s: float) -> float | None:
@@ -154,22 +158,24 @@ def _measure(name: str, cluster: Zdynamo, bucket: Bucket, options: Options) -> R
         note(f"{bucket}, {name}: capacity {capacity_s:,.0f} calls per second, shared {shared_capacity_s:,.0f}")
         processes = _start_clients(stack, cluster, clients=options.clients)
         _offer(processes, PAUSE_LOAD * shared_capacity_s)
-        warm, paused, resumed = _pause(throttle, options)
+        pauses = [_pause(throttle, options) for _ in range(options.pauses)]
         usages = [_read_usage(processes, cluster)]
         for times in options.times:
             _offer(processes, times * capacity_s)
             time.sleep(options.seconds)
             usages.append(_read_usage(processes, cluster))
         trace = _finish(processes)
+    warm, paused, _ = pauses[0]
     undisturbed_s = summarize(trace, warm, paused).p50_ms / 1000
+    periods_s = [(resumed.at_s, resumed.at_s + options.seconds) for _, _, resumed in pauses]
     return Row(
         system=name,
         bucket=bucket,
         capacity_s=capacity_s,
         shared_capacity_s=shared_capacity_s,
         loads=[_summarize_load(trace, *each) for each in zip(options.times, usages, usages[1:], strict=False)],
-        failing_s=find_recovery_s(trace.calls, inf, resumed.at_s, usages[0].at_s),
-        recovery_s=find_recovery_s(trace.calls, undisturbed_s, resumed.at_s, usages[0].at_s),
+        failing_s=[find_recovery_s(trace.calls, inf, *each) for each in periods_s],
+        recovery_s=[find_recovery_s(trace.calls, undisturbed_s, *each) for each in periods_s],
     )
 
 
@@ -234,6 +240,10 @@ def _summarize_load(trace: Trace, times: float, first: Usage, last: Usage) -> Lo
     return Load(times=times, lag_ms=1000 * lag_s, **asdict(summarize(trace, first, last)))
 
 
+def list_times(times_s: list[float | None]) -> str:
+    return ", ".join("none" if each is None else f"{each:g}" for each in times_s)
+
+
 def show(result: Result) -> None:
     columns = ["BUCKET", "SYSTEM", "TIMES", "GOODPUT %", "FAILED", "P50", "ATTEMPTS", "LAG", "CLIENT CORES", "NODES"]
     loads = [
@@ -243,7 +253,13 @@ def show(result: Result) -> None:
     ]  # fmt: skip
     show_rows(columns, loads)
     pauses = [
-        [row.bucket, row.system, row.capacity_s, row.shared_capacity_s, row.failing_s, row.recovery_s]
+        [
+            row.bucket,
+            row.system,
+            row.capacity_s,
+            row.shared_capacity_s,
+            *map(list_times, (row.failing_s, row.recovery_s)),
+        ]
         for row in result.results
     ]
     show_rows(["BUCKET", "SYSTEM", "CAPACITY", "SHARED", "FAILURES END S", "RECOVERY S"], pauses)

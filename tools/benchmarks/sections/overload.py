@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from harness.output import format_figure, format_table
 
 from benchmarks.open_loop.clients import IN_FLIGHT
-from benchmarks.open_loop.overload import NORMAL_STEPS, PROCESSES, STEP_SECONDS, Result, Row
+from benchmarks.open_loop.overload import NORMAL_STEPS, PROCESSES, STEP_SECONDS, Result, Row, list_times
 from benchmarks.open_loop.targets import CURRENT
 from benchmarks.open_loop.throttle import PERIOD_SECONDS
 
@@ -18,8 +18,9 @@ those calls among all clients, whose frames are then smaller. So that clients on
 nodes without starving them, the nodes share one core, and run for {cores:.0%} of every {period_ms:g} ms. The clients
 have the lowest priority, and started 99% of their calls within {lag_ms} ms of the schedule. Each row is one run."""
 RECOVERY = """For the last two columns, all nodes are stopped for {pause_s:g} s at half the shared capacity. Both
-count from the resumption. Failures have ended once all new calls succeed for {normal_s:g} s. The recovery also
-requires their median latency to be at most twice that before the pause. It takes longer at a higher load."""
+list each such pause, and count from the resumption for up to {seconds:g} s. Failures have ended once all new calls
+succeed for {normal_s:g} s. The recovery also requires their median latency to be at most twice that before the first
+pause. It takes longer at a higher load."""
 MACHINE = "Other processes used at most {other:.2f} cores."
 
 
@@ -31,15 +32,14 @@ def render(result: Result) -> Iterator[str]:
     yield "### Overload"
     yield INTRODUCTION.format(seconds=result.seconds, clients=result.clients, processes=PROCESSES)
     header = ["Bucket", "Capacity", "Shared capacity", *goodputs, "Failures end, s", "Recovery, s"]
-    yield format_table(header, (_format_row(row, result) for row in rows))
+    yield format_table(header, map(_format_row, rows))
     yield METHOD.format(in_flight=IN_FLIGHT, cores=result.cores, period_ms=1000 * PERIOD_SECONDS, lag_ms=lag_ms)
-    yield RECOVERY.format(pause_s=result.pause_s, normal_s=NORMAL_STEPS * STEP_SECONDS)
+    yield RECOVERY.format(pause_s=result.pause_s, seconds=result.seconds, normal_s=NORMAL_STEPS * STEP_SECONDS)
     yield MACHINE.format(other=max(load.other_cores for row in rows for load in row.loads))
 
 
-def _format_row(row: Row, result: Result) -> list[str]:
+def _format_row(row: Row) -> list[str]:
     capacities = map(format_figure, (row.capacity_s, row.shared_capacity_s))
     goodputs = (f"{load.served_s / row.capacity_s:.0%}" for load in row.loads)
-    never = f"None within {result.seconds:g}"
-    times = (never if each is None else format_figure(each) for each in (row.failing_s, row.recovery_s))
+    times = map(list_times, (row.failing_s, row.recovery_s))
     return [row.bucket.capitalize(), *capacities, *goodputs, *times]
