@@ -5,7 +5,7 @@ from itertools import combinations
 
 import pytest
 
-from zdynamo.errors import QuorumNotMet
+from zdynamo.errors import OutcomeUnknown, QuorumNotMet
 from zdynamo.protocol.client import Put
 from zdynamo.simulation.simulator import CLIENT
 from zdynamo.testkit import simulate
@@ -77,6 +77,25 @@ def test_a_waiting_call_has_a_last_attempt_shortly_before_its_deadline():
 
     assert (while_waiting, attempts[b"k"]) == (1, 2)
     assert type(put.exception()) is type(scout.exception()) is QuorumNotMet
+
+
+def test_the_last_attempt_at_a_distant_node_leaves_time_for_a_definite_failure():
+    sim = simulate(
+        nodes=3, partitions=4, buckets={"exact": {"consistency": "linearizable"}},
+        zones={"a": "x", "b": "x", "c": "z"}, round_trips_ms={("x", "z"): 80},
+    )  # fmt: skip
+    client = sim.client(beside="a")
+    client.put("warm", 1, bucket="exact")
+    for name in "ab":
+        sim.kill(name)
+
+    puts = []
+    for key in KEYS:
+        puts.append(client.submit_put(key, 1, bucket="exact", deadline_ms=500))
+        sim.run(100)
+
+    assert {type(each.exception()) for each in puts}.issubset({QuorumNotMet, OutcomeUnknown})
+    assert {type(each.exception()) for each in puts[30:]} == {QuorumNotMet}  # The client has measured the distance.
 
 
 def test_the_calls_of_a_stalled_cluster_are_repeated_only_at_their_first_owners():

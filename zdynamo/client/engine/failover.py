@@ -58,8 +58,9 @@ MISSED_QUORUM_NODES_MAX = 8
 BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
 BACKOFF_MAX_MS = 200
 REMAINING_MS_MIN = 5  # Minimum remaining time for a retry.
-# A linearizable request that every node has refused is not retried in the last tenth of its deadline, up to this long.
-# A retry that cannot be answered in time would turn a definite failure into an unknown outcome.
+# A linearizable request that every node has refused is not retried in the last tenth of its deadline or the last two
+# round trips, up to this long. A retry that cannot be answered in time would turn a definite failure into an
+# unknown outcome.
 REFUSED_REMAINING_MS_MIN = 250
 
 
@@ -253,7 +254,9 @@ class Failover:
 
 def safe_retry_at_ms(call: Call[Any]) -> int:
     """Return the latest time at which a retry can expect its response before the deadline."""
-    return call.due_ms - max(REMAINING_MS_MIN, min(REFUSED_REMAINING_MS_MIN, call.deadline_ms // 10))
+    distance_ms = call.last_failed.link.distance_ms if call.last_failed else 0
+    remaining_ms = max(call.deadline_ms // 10, min(2 * distance_ms, call.deadline_ms // 2))
+    return call.due_ms - max(REMAINING_MS_MIN, min(REFUSED_REMAINING_MS_MIN, remaining_ms))
 
 
 def take_backoff_ms(call: Call[Any]) -> int:
