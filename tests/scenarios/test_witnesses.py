@@ -1,18 +1,19 @@
 """A reverted node gets its last writes from a witness in any state, and vouches for nothing until then."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import CLUSTER, LoneNode, layout_owned_by, request_id, sent, view
 from support.records import record
 from support.reversions import durable_cluster, key_of, old_copies
 from support.scenarios import send_request
 
 from zdynamo.core.admin.checkpoints import PAUSE_MS_MAX
-from zdynamo.core.events import FromPeer, ViewChanged
+from zdynamo.core.events import FromPeer, FromRouter, PeerUnreachable, ViewChanged
 from zdynamo.core.transfer.witnesses import WAIT_MS
 from zdynamo.protocol.background import FetchJournal, FetchPartition, JournalPage
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.peer import Frame, ReplicaStored, StoreReplica
+from zdynamo.protocol.peer import Frame, Hello, Ping, ReplicaStored, StoreReplica
 
 
 def revert_last_write(bucket="default"):
@@ -213,3 +214,36 @@ def test_the_marks_of_a_lost_process_with_the_same_generation_cause_only_one_rec
     sim.wait_until_ready()
 
     assert (detected, old_copies(sim)) == ({"a"}, set())
+
+
+def test_a_reset_between_two_survivors_does_not_make_them_wait_for_the_member_that_is_down():
+    sim = durable_cluster()
+    sim.kill("c")
+    sim.wait_until_down("c")
+
+    for _ in range(3):
+        for name, peer in ("ab", "ba"):
+            sim.simulation.nodes[name].lose_peer(peer)
+        sim.run(100)
+
+        assert is_serving(sim, "a") and is_serving(sim, "b")
+
+
+@pytest.mark.parametrize(("down", "is_awaited"), [((), True), (("c",), False)])
+def test_a_member_that_is_down_is_awaited_unless_a_peer_confirms_that(down, is_awaited):
+    node = LoneNode(view(down="c"))
+    node.step(PeerUnreachable("b"))
+
+    node.receive("b", replace(node.hello("b"), down=down))
+
+    assert bool(node.node.placement.forming) is is_awaited
+
+
+def test_a_node_confirms_nothing_to_a_peer_that_it_had_lost():
+    node = LoneNode(view(others="bcd", down="cd"))
+
+    hellos = [sent(node.step(FromRouter("c", Ping(0, 0))), Hello)]
+    node.step(PeerUnreachable("b"))
+    hellos += [sent(node.step(FromRouter("b", Ping(0, 0))), Hello)]
+
+    assert [hello.down for [(_, hello)] in hellos] == [(), ("c", "d")]

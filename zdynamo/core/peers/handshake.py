@@ -123,9 +123,11 @@ class Handshakes(Component):
         handshake.sent_at_ms = self._step.now_ms
         address = self._placement.members[peer].record.addresses.client
         evidence = self._evidence_for(peer)
+        is_in_contact = self._placement.members[peer].state in ("alive", "suspect")
+        down = tuple(sorted(self._placement.down)) if is_in_contact else ()
         hello = Hello(
             view.level.prepared, NEWEST_LEVEL, view.me, view.constants, handshake.received, address, view.level,
-            evidence[0], RELEASE, *evidence[1:],
+            evidence[0], RELEASE, *evidence[1:], down,
         )  # fmt: skip
         return Send(peer, hello)
 

@@ -7,7 +7,8 @@ A node *waits* as it does after a start: it serves no request, casts no vote and
 - After it has lost all its connections, as a process does that resumes from a snapshot with memory, the first new
   handshake makes it wait for the others. Their marks show whether it was reverted (`replica/marks.py`).
 
-  It also waits for those that it considers down, because that knowledge may be as old as the snapshot.
+  It also waits for those that it considers down, because that knowledge may be as old as the snapshot, unless a
+  peer that has stayed in contact confirms it. That peer would have heard a mark from after the snapshot.
 
 A peer that has not responded for `WAIT_MS` is not waited for. Its journal is still fetched later.
 """
@@ -103,6 +104,7 @@ class Witnesses(Service):
         # The peers whose Hello or journal is outstanding since then. They get no mark, because a resumed process
         # repeats the marks that their journals await.
         self.unheard: set[NodeId] = set()
+        self._confirmed_down: set[NodeId] = set()  # Those of them that are not waited for.
 
     def handlers(self) -> Handlers:
         return {FetchJournal: self.on_fetch, JournalPage: self._pending.on_response}
@@ -116,7 +118,7 @@ class Witnesses(Service):
 
     def is_waiting(self) -> bool:
         """Return True if the node must not serve yet, and set the timer for the end of that wait."""
-        if not self.unheard:
+        if self.unheard <= self._confirmed_down:
             self._reconnecting_until_ms = 0
         until_ms = max([self._reconnecting_until_ms, *self._fetching_until_ms.values()])
         if until_ms > self._step.now_ms:
@@ -129,7 +131,9 @@ class Witnesses(Service):
         if self.is_cut_off:
             self.is_cut_off = False
             self._reconnecting_until_ms = now_ms + WAIT_MS
-        may_have_resumed = peer in self.unheard
+        if may_have_resumed := peer in self.unheard:
+            self._confirmed_down |= self._placement.down.intersection(hello.down)
+            self._confirmed_down.discard(peer)
         generation = self._placement.view.me.generation + may_have_resumed
         if not (peer in self._placement.members and 0 < hello.awaited_generation < generation):
             self.unheard.discard(peer)
@@ -163,6 +167,7 @@ class Witnesses(Service):
             return False
         self.is_cut_off = True
         self.unheard = placement.members.keys() - {placement.me}
+        self._confirmed_down.clear()
         return True
 
     def on_fetch(self, sender: NodeId, request: FetchJournal) -> list[Effect]:
