@@ -156,8 +156,10 @@ class Marks(Component):
 
     def is_reverted(self, hello: Hello) -> bool:
         """Return True if this store lacks a mark that it has made itself, and `on_reverted` has not handled that."""
-        is_unhandled = self._reverted_generation < self._generation and self.store_ids.is_own(hello.heard_store_id)
-        return is_unhandled and self._lacks(hello.heard_mark, self._forgotten | self._saved.own)
+        mark = hello.heard_mark
+        if mark is None or self._reverted_generation >= min(mark.generation, self._generation):
+            return False
+        return self.store_ids.is_own(hello.heard_store_id) and self._lacks(mark, self._forgotten | self._saved.own)
 
     def on_reverted(self) -> None:
         """Ignore further proofs of this reversion. The commit blocks for its fsync, because new marks replace them."""
