@@ -227,6 +227,8 @@ class FaultSchedule:
         if view is None:
             return 0
         layout = view.layout
+        behind = {name for name, node in nodes.items() if node.view and node.view.layout.number < layout.number}
+        lost |= behind & self.damaged  # Such a node may not know yet which partitions it lacks.
         owners = min(map(len, (*ring_of(layout).owners, *ring_of(layout).changing.values())))
         if not layout.has_linearizable("creating", "active"):
             return max(0, min(self.losses, owners - 1) - len(lost))  # [exemption: capped-quorums]
@@ -310,5 +312,6 @@ def _is_recovered(node: SimulatedNode) -> bool:
     partitions, placement = node.node.replica.partitions, node.node.placement
     if placement is None:  # The node has not checked for data loss yet.
         return False
-    lost = any(not partitions[number].taken_under for number in partitions.recovering)
+    # An old copy can take its own partitions for new ones.
+    lost = any(not partitions[number].taken_under or number in placement.read_here for number in partitions.recovering)
     return not lost and not (partitions.rounds_lost and partitions.can_learn_rounds) and node.is_caught_up
