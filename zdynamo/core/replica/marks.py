@@ -214,6 +214,7 @@ class Marks(Component):
     def _prune(self) -> None:
         self.due_ms = self._step.now_ms + INTERVAL_MS
         self.journal.prune(self._pending.oldest_number, self._placement.members)
+        self.store_ids.stage_news()
 
     def _skip(self) -> None:
         """Replace the staged mark with a much later one. The caller stages the row."""

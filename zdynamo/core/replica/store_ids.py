@@ -33,6 +33,7 @@ class StoreIds:
         self._heard = heard
         self._span = span
         self._first_mark = first_mark
+        self._has_news = False
         self._saved = load_state(store, KEY, _SavedIds)
         self._at_start = self._saved.own = self._saved.own or first_mark
 
@@ -54,7 +55,12 @@ class StoreIds:
 
     def on_hello(self, peer: NodeId, hello: Hello, placement: Placement) -> None:
         self._saved.peers[peer] = self._heard_process(peer) | {hello.first_mark: hello.store_id}
-        if peer in placement.members:
+        self._has_news |= peer in placement.members
+
+    def stage_news(self) -> None:
+        """Add the IDs from recent handshakes to a commit that writes anyway, so that no handshake costs an fsync."""
+        if self._has_news:
+            self._has_news = False
             self._stage()
 
     def on_view(self, placement: Placement) -> None:
