@@ -263,7 +263,7 @@ def test_only_the_first_of_several_similar_puts_is_routed():
     client.put("cart", "tea")
 
     with tracing() as trace:
-        client.put_many({f"cart-{number}": "milk" for number in range(10)})
+        client.put_many({f"cart-{number}": "milk" for number in range(10)}, w=2)  # A quorum option prevents chunks.
 
     functions = [step.function for step in trace.steps]
     assert functions.count(shortcut.__qualname__) == 9
