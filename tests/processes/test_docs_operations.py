@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 
 import pytest
-from harness.cluster import has_recovered, kill, wait_until
+from harness.cluster import has_recovered, kill, run_zdynamo, wait_until
 from support.processes import Nodes, sees_all_alive, terminate
 
 from zdynamo import Client
@@ -42,6 +42,8 @@ def test_a_cluster_is_restored_from_the_directories_of_stopped_nodes(nodes: Node
 
     trio = [nodes.restart(child) for child in trio]
     wait_ready(trio)
+    # The copies are from different times, so the later ones prove that the others lack writes.
+    run_zdynamo("bucket", "recover", "--accept-data-loss", "--node", trio[0].address)
 
     with Client(trio[0].address) as db:
         assert len(list(db.keys(prefix="before-"))) == KEYS
