@@ -26,6 +26,7 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     GetKeys,
+    KeyOperation,
     ListKeys,
     MeasureBuckets,
     Modify,
@@ -41,6 +42,7 @@ from zdynamo.protocol.client import (
     SampleTraffic,
     SurveyKeys,
     Touch,
+    Transact,
     WriteKeys,
 )
 from zdynamo.protocol.request_types import REQUEST_TYPES
@@ -58,6 +60,7 @@ REQUESTS: dict[type, ClientRequest] = {
     SurveyKeys: SurveyKeys(ID, "", 1, "orders", 0),
     GetKeys: GetKeys(ID, "", 1, "orders", (b"k",)),
     WriteKeys: WriteKeys(ID, "", 1, "orders", (b"k",), "delete"),
+    Transact: Transact(ID, "", 1, "orders", (KeyOperation("orders", b"k", "delete"),)),
     PollChanges: PollChanges(ID, "", "orders", b"k", False, ID, 0, 0),
     Explain: Explain(ID, "", 1, "orders", b"k"),
     GetDigest: GetDigest(ID, "", "orders", b"k", 1),
@@ -82,7 +85,7 @@ REQUESTS: dict[type, ClientRequest] = {
 }
 LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets, ReadSlowLog}
 READING = LOOKING | {SampleTraffic, Get, GetDigest, GetKeys, ListKeys, SurveyKeys, Explain, PollChanges}
-WRITING = READING | {Put, Delete, Touch, Mutate, Modify, WriteKeys}
+WRITING = READING | {Put, Delete, Touch, Mutate, Modify, WriteKeys, Transact}
 
 
 def shown(text: str) -> bytes:

@@ -52,6 +52,8 @@ from zdynamo.protocol.client import (
     Get,
     GetDigest,
     GetKeys,
+    IdempotencyKeyReused,
+    KeyOperation,
     KeysListed,
     KeysServed,
     KeysSurveyed,
@@ -90,6 +92,9 @@ from zdynamo.protocol.client import (
     Touch,
     TrafficCount,
     TrafficSampled,
+    Transact,
+    Transacted,
+    TransactionFailed,
     Vote,
     WriteKeys,
     WrongType,
@@ -114,15 +119,20 @@ ROOT = Path(__file__).resolve().parents[2]
 VECTORS = ROOT / "docs" / "vectors.json"
 SCHEMA = ROOT / "docs" / "admin-messages.json"
 PAGE = ROOT / "docs" / "reference" / "protocol.md"
-MODULES = ("cluster", "statistics", "admin", "diagnostics", "client")
+MODULES = ("cluster", "statistics", "admin", "diagnostics", "transactions", "client")
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in MODULES]
 # The messages that every client needs. `SCHEMA` describes the others.
 DATA_REQUESTS = (
-    Get, Put, Delete, Touch, Mutate, Modify, GetKeys, WriteKeys, DescribeCluster, ListKeys, SurveyKeys, GetDigest,
-    PollChanges,
+    Get, Put, Delete, Touch, Mutate, Modify, GetKeys, WriteKeys, Transact, DescribeCluster, ListKeys, SurveyKeys,
+    GetDigest, PollChanges,
 )  # fmt: skip
-DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, KeysServed, Topology, KeysListed, KeysSurveyed, Vote, Changes)
-ERROR_RESPONSES = (QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale)
+DATA_RESPONSES = (
+    Found, Absent, Done, Mutated, Modified, KeysServed, Transacted, Topology, KeysListed, KeysSurveyed, Vote, Changes,
+)  # fmt: skip
+ERROR_RESPONSES = (
+    QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale, TransactionFailed,
+    IdempotencyKeyReused,
+)  # fmt: skip
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
 MARKUP = re.compile(r"\[(\w+)\]\(#[\w-]+\)|`")  # A link around the name of a type, or a backtick.
@@ -195,6 +205,14 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("wait for changes under a prefix", PollChanges(ID, "c1", "default", b"cart:", True, ID, 7, 5000)),
     ("a chunk of gets", GetKeys(ID, "c1", 5000, "default", (b"a", b"b"))),
     ("a chunk of puts", WriteKeys(ID, "c1", 5000, "default", (b"a",), "put", (b"v",), ("",), issued_ms=ISSUED_MS)),
+    (
+        "a transaction",
+        Transact(
+            ID, "c1", 5000, "shop",
+            (KeyOperation("shop", b"stock", "increment", by=-1, minimum=0), KeyOperation("shop", b"cart", "delete")),
+            ISSUED_MS, idempotency_key=b"order-17",
+        ),
+    ),
 ]  # fmt: skip
 MEMBER = MemberRecord(
     A, 7, "a", 3, B, 1_800_000_000_000, Addresses("h:7400", "h:7401", "h:7402", "h:7403"), "rack-1", 1
@@ -264,6 +282,9 @@ ANSWERS: list[tuple[str, ClientAnswer]] = [
     ("finalizing has started", FinalizeStarted(ID)),
     ("a changed key", Changes(ID, 8, (b"cart:7",), False, 2, ISSUED_MS)),
     ("a chunk with an undecided key", KeysServed(ID, (Done(ID, CONTEXT), None))),
+    ("a committed transaction", Transacted(ID, ((1_048_577, 4), (0, 1)), ticket=ID)),
+    ("a failed transaction", TransactionFailed(ID, 0, 1_048_577, ticket=ID)),
+    ("a reused idempotency key", IdempotencyKeyReused(ID, "use a new key")),
 ]  # fmt: skip
 
 

@@ -7,9 +7,10 @@ from msgspec.structs import replace
 from zdynamo.common.security.keys import Keyring
 from zdynamo.common.security.tokens import ALL, GATEWAY_DENIAL, Grant, grant_of
 from zdynamo.core.peers.clock_monitor import MEASURING
-from zdynamo.protocol.client import ClientRequest, MeasureBuckets, ReadSlowLog, Refused, SampleTraffic
+from zdynamo.protocol.client import ClientRequest, MeasureBuckets, ReadSlowLog, Refused, SampleTraffic, Transact
 from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.request_types import REQUEST_TYPES
+from zdynamo.protocol.transactions import READS
 
 ALLOWED_MAX = 4_096  # Cached authorizations. The cache is cleared when it is full.
 NO_EXPIRY = 2**63
@@ -66,7 +67,7 @@ class Authorizer:
         """Return the request to execute, or its refusal."""
         token = request.token
         if self._allows_anonymous and not token:
-            return request
+            return replace(request, token_name="") if type(request) is Transact else request
         if token == GATEWAY_DENIAL:
             return Refused(request.request, "a gateway has denied a request: see its log", denied="token")
         grant = self._grant_of(token)
@@ -83,6 +84,8 @@ class Authorizer:
             return Refused(request.request, f"the token {grant.name} {reason}", denied="rights")
         if isinstance(request, MeasureBuckets | SampleTraffic | ReadSlowLog) and not grant.may_read(ALL):
             return replace(request, only=_readable(grant, request.only))  # Never cached, so always narrowed.
+        if isinstance(request, Transact):  # Never cached, because each operation has its own bucket.
+            return replace(request, token_name=grant.name)
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
         bucket = getattr(request, "bucket", "")
@@ -107,6 +110,16 @@ def _denial_reason(grant: Grant, request: ClientRequest) -> str:
         return "" if grant.may_read(ALL) else "may not back up or view settings without read access to all buckets"
     if permission == "write all":
         return "" if grant.may_write(ALL) else "may not change the cluster without write access to all buckets"
-    bucket: str = getattr(request, "bucket", "")[:BUCKET_BYTES_MAX]
+    if isinstance(request, Transact):
+        needs = dict.fromkeys(
+            (each.bucket, "read" if each.operation in READS and not request.reserves else "write")
+            for each in request.operations
+        )
+        return next(filter(None, (_bucket_denial(grant, *need) for need in needs)), "")
+    return _bucket_denial(grant, getattr(request, "bucket", ""), permission)
+
+
+def _bucket_denial(grant: Grant, bucket: str, permission: str) -> str:
+    bucket = bucket[:BUCKET_BYTES_MAX]
     is_allowed = grant.may_write(bucket) if permission == "write" else grant.may_read(bucket)
     return "" if is_allowed else f"may not {permission} {'to ' * (permission == 'write')}the bucket {bucket}"

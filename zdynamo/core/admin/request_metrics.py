@@ -6,7 +6,7 @@ from the earliest time it could have arrived until its response is sent, includi
 A client-coordinated read is counted on the node that returns the value. Its fallback get is counted only if it fails.
 
 Each key of a chunk counts as a get, put or delete with the chunk's latency. A chunk that is rejected as a whole counts
-once, and so does a slow one in the slow log, under its first key.
+once, and so does a slow one in the slow log, under its first key. A transaction always counts once.
 
 The latest slow requests are kept for `slowlog.py`. Watches and the waiters of a lock poll instead, and are not timed.
 """
@@ -78,8 +78,7 @@ class RequestStatistics:
                 waiting[request.request] = kinds[kind], began_us, is_counted, request.bucket, request.key, waited_ms
             elif kind in kinds or kind in CHUNK_REQUESTS:
                 tally = self._tally_of(request)
-                key = request.keys[0] if kind in CHUNK_REQUESTS else request.prefix
-                waiting[request.request] = tally, began_us, False, request.bucket, key, waited_ms
+                waiting[request.request] = tally, began_us, False, *_subject_of(request), waited_ms
         while len(waiting) > WAITING_MAX:
             del waiting[next(iter(waiting))]
 
@@ -129,3 +128,10 @@ class RequestStatistics:
         """Return the statistics of every request type, including types with no requests."""
         tallies = *self._kinds.values(), self._ranges, self._others
         return tuple(RequestCounts(each.name, dict(each.outcomes), each.durations.histogram()) for each in tallies)
+
+
+def _subject_of(request: Any) -> tuple[str, bytes]:
+    """Return the bucket and the first key or the prefix of a request for several keys."""
+    if type(request) is client.Transact:
+        return next(((each.bucket, each.key) for each in request.operations), (request.bucket, b""))
+    return request.bucket, request.keys[0] if type(request) in CHUNK_REQUESTS else request.prefix
