@@ -15,6 +15,7 @@ BUCKET_BYTES_MAX = 255
 _LENGTH_BYTE = tuple(length.to_bytes() for length in range(BUCKET_BYTES_MAX + 1))  # Every request needs one.
 PREFIX_BYTES = 2
 DEFAULT_BUCKET = "default"
+RECORDS_BUCKET = ""  # Stores the records of transactions. No client can use a bucket with this name.
 GROUP_END = b"/"
 
 

@@ -21,7 +21,7 @@ from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.ring.placement import Placement
 from zdynamo.protocol.client import BucketsMeasured, BucketUsage, MeasureBuckets, Refused
-from zdynamo.protocol.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, partition_range
+from zdynamo.protocol.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, RECORDS_BUCKET, bucket_range, partition_range
 
 SAMPLE_RECORDS = 1_000  # Per bucket, for a standard error of 3%. A smaller bucket is counted exactly.
 SAMPLE_RECORDS_MIN = 32  # Per bucket, however many buckets there are and however large their values.
@@ -77,7 +77,8 @@ class UsageScan:
                 continue
             start, end = partition_range(partition.number)
             if not self._position:
-                self._position, self._was_settled = start, partition.is_settled
+                self._position = bucket_range(partition.number, RECORDS_BUCKET.encode())[1]  # It is the first bucket.
+                self._was_settled = partition.is_settled
                 self._truncated = []
                 self._explained_keys = 0
             while budget > 0 and (key := seek(self._position)) is not None and key < end:

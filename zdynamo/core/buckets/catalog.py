@@ -11,7 +11,7 @@ from zdynamo.core.buckets.types import LINEARIZABLE, SIBLINGS, BucketType, type_
 from zdynamo.core.settings import NodeLimits
 from zdynamo.merge.marking import built_in_error
 from zdynamo.protocol.cluster import REDIS_BUCKETS, Bucket, ClusterBucket, DataType, Layout
-from zdynamo.protocol.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, split_storage_key
+from zdynamo.protocol.keyspace import DEFAULT_BUCKET, PREFIX_BYTES, RECORDS_BUCKET, split_storage_key
 
 UNCONFIGURED_MAX = 8  # Maximum number of unconfigured bucket names to remember.
 REMEMBERED_MS = 600_000  # How long an unconfigured bucket is reported after its last put.
@@ -26,7 +26,8 @@ BucketKind = Literal["plain", "linearizable"] | DataType  # Determines which req
 class Buckets:
     """The buckets of the layout and of this node's configuration file, with the cluster's defaults filled in.
 
-    An entry in the layout replaces the whole section of the same name.
+    An entry in the layout replaces the whole section of the same name. The built-in `RECORDS_BUCKET` has no entry. It is
+    linearizable for as long as the owners vote, and so outlasts the last linearizable bucket.
     """
 
     def __init__(self, sections: Iterable[Section], limits: NodeLimits) -> None:
@@ -39,11 +40,15 @@ class Buckets:
         self.last_drops: dict[int, int] = {}  # By slot, the last layout that has listed the drop of such a bucket.
         self._layout = 0
         self._open_registers: frozenset[bytes] = frozenset()  # The linearizable buckets that serve requests.
+        self._has_records = False
         self._apply(())
 
     def follow(self, layout: Layout) -> None:
         """Adopt the buckets of a layout."""
-        if layout.buckets is not self._followed and layout.buckets != self._followed:
+        has_records = layout.has_linearizable("creating", "active")
+        is_changed = layout.buckets is not self._followed and layout.buckets != self._followed
+        if is_changed or has_records != self._has_records:
+            self._has_records = has_records
             self._apply(layout.buckets)
         self._followed = layout.buckets
         self.dropping = frozenset(drop.name for drop in layout.drops)
@@ -66,6 +71,9 @@ class Buckets:
         self.digest = table_digest(each for name, each in self._sections.items() if name not in self.entries)
         # Unlike `linearizable`, these encoded names exclude buckets that only this node's file declares.
         self.register_buckets = frozenset(name.encode() for name in self.linearizable if name in self.entries)
+        if self._has_records:
+            self._kinds[RECORDS_BUCKET] = "linearizable"
+            self.register_buckets |= {RECORDS_BUCKET.encode()}
         self._settings = {bucket.name: self._with_defaults(bucket) for bucket in self.table}
         self._names = {DEFAULT_BUCKET, *self._settings}
         self._has_own_buckets = not self._settings.keys() <= set(REDIS_BUCKETS)
