@@ -28,6 +28,7 @@ from zdynamo.server.storage.reads.row_cache import CAPACITY_BYTES, row_cache_byt
 
 WRITE_BUFFER_BYTES = 8 * 2**20
 WRITE_BUFFERS_MAX = 3  # One is active while the others are flushed. Writes stall at the limit.
+WRITE_BUFFER_FILTER_SHARE = 0.01  # For a Bloom filter, with which reads of other keys skip the buffer's slow search.
 DEFAULT_MEMORY_SHARE = 1 / 16  # The rest is left to requests, sidecars, the page cache and other nodes on the machine.
 DEFAULT_MEMORY_BYTES_MAX = 256 * 2**20  # Caches the indexes and filters of about 90 million keys.
 # A compaction needs free space for its output. These two sizes keep it within the default `storage.disk_free_min`.
@@ -196,6 +197,8 @@ def _options(memory_bytes: int, recovery: Recovery) -> Options:
     options.create_if_missing(False)
     options.set_write_buffer_size(WRITE_BUFFER_BYTES)
     options.set_max_write_buffer_number(WRITE_BUFFERS_MAX)
+    options.set_memtable_prefix_bloom_ratio(WRITE_BUFFER_FILTER_SHARE)
+    options.set_memtable_whole_key_filtering(True)
     options.set_max_background_jobs(2)  # One flush and one compaction.
     options.set_max_bytes_for_level_base(BASE_LEVEL_BYTES)
     options.set_max_compaction_bytes(COMPACTION_BYTES_MAX)

@@ -63,7 +63,9 @@ class Reader:
                 raise self._damaged(error) from None
         else:
             value = self._timed_read(key)
-        if value is not None:
+        if value is None:
+            self._fetched[key] = None  # A proposer reads a new key twice.
+        else:
             self._cache.add(key, value)
         return value
 
