@@ -158,14 +158,16 @@ class Subscriptions(Service):
             self._answer_soon(subscription)
         return []
 
-    def on_changed(self, storage_key: bytes, before: Record = EMPTY, after: Record = EMPTY) -> None:
+    def on_changed(
+        self, storage_key: bytes, before: Record = EMPTY, after: Record = EMPTY, *, is_deletion: bool = False
+    ) -> None:
         """Mark a key whose local record was replaced or dropped."""
         key_at = PREFIX_BYTES + 1 + storage_key[PREFIX_BYTES]
         key = storage_key[key_at:]
         subscriptions = self._index.matching(storage_key[PREFIX_BYTES + 1 : key_at], key)
         if not subscriptions or _is_rewrite(before, after):
             return
-        if after.siblings and after.siblings[0].tombstone:
+        if is_deletion or (after.siblings and after.siblings[0].tombstone):
             self._report_release(subscriptions)
         size = len(key) + KEY_OVERHEAD_BYTES
         for subscription in subscriptions:

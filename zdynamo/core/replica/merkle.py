@@ -31,7 +31,7 @@ from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.record import EMPTY, Record, current, decode_record
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.store import Store
-from zdynamo.protocol.cluster import Succession
+from zdynamo.protocol.cluster import Succession, Tombstone
 from zdynamo.protocol.keyspace import partition_range
 
 LEAVES = 2**18  # Total over all partitions: 2 MiB on a node that owns them all.
@@ -113,10 +113,11 @@ class MerkleTree:
         """Replace a record like `replace`, given only the hashes."""
         if self.scanned_to is None or key <= self.scanned_to:
             index = xxh3_64_intdigest(key) & self._mask
-            self._leaves[index] = (self._leaves[index] + succession.new_hash - succession.old_hash) & MASK
+            old = 0 if succession.tombstone == "old" else succession.old_hash
+            new = 0 if succession.tombstone == "new" else succession.new_hash
+            self._leaves[index] = (self._leaves[index] + new - old) & MASK
             self._root = 0
-            if not succession.old_hash:
-                self.records += 1
+            self.records += (not old) - (not new)
             if not succession.time:  # Only registers have no hybrid time.
                 self._register_sum += succession.new_hash - succession.old_hash
 
@@ -240,12 +241,13 @@ def is_included(record: Record) -> bool:
 
 
 def succession_of(
-    key: bytes, old_encoded: bytes, encoded: bytes, time: int, old_expires_ms: int, new_expires_ms: int
-) -> Succession:
+    key: bytes, old_encoded: bytes, encoded: bytes, time: int, old_expires_ms: int, new_expires_ms: int,
+    tombstone: Tombstone = "",
+) -> Succession:  # fmt: skip
     """Describe a record that supersedes `old_encoded`. The caller has checked the conditions of `Succession`."""
     seed = xxh3_64_intdigest(key)
     old_hash = xxh3_64_intdigest(old_encoded, seed) if old_encoded else 0
-    return Succession(old_hash, xxh3_64_intdigest(encoded, seed), time, old_expires_ms, new_expires_ms)
+    return Succession(old_hash, xxh3_64_intdigest(encoded, seed), time, old_expires_ms, new_expires_ms, tombstone)
 
 
 def is_succession(key: bytes, old_encoded: bytes, encoded: bytes, succession: Succession) -> bool:

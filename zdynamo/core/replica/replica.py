@@ -85,8 +85,10 @@ NO_COPY = StoredRecord(0, EMPTY, b"")
 class Observer(Protocol):
     """Is notified of every event that can change the result of a read, except expiry."""
 
-    def on_changed(self, storage_key: bytes, before: Record = EMPTY, after: Record = EMPTY) -> None:
-        """Report a change of a record. Without the two records, the key has a new value."""
+    def on_changed(
+        self, storage_key: bytes, before: Record = EMPTY, after: Record = EMPTY, *, is_deletion: bool = False
+    ) -> None:
+        """Report a change of a record. Without the two records, the key has a new value, unless `is_deletion`."""
 
     def on_recovered(self, partition: int) -> None: ...
 
@@ -373,6 +375,8 @@ class Replica:
             self.store.syncs.request(key)
             if ballot.has_lease:
                 self.leases.start(key, decode_register(ballot.record))
+            elif (succession := ballot.succession) and succession.tombstone == "new" and succession.old_expires_ms:
+                self.leases.forget(key)
             return ""
         if self.partitions.of(key).is_stale_round(ballot.round):
             return "stale round"
@@ -468,9 +472,10 @@ class Replica:
         if tree is not None:
             tree.succeed(key, succession)
         if succession.old_expires_ms != succession.new_expires_ms:
-            self.tombstones.move(key, succession.old_expires_ms or None, succession.new_expires_ms or None)
+            old_ms, new_ms = succession.old_expires_ms, succession.new_expires_ms
+            self.tombstones.move(key, old_ms or None, new_ms or None, has_value=succession.tombstone != "new")
         if self.observer:
-            self.observer.on_changed(key)
+            self.observer.on_changed(key, is_deletion=succession.tombstone == "new")
 
 
 def _summaries(siblings: Sequence[Sibling]) -> tuple[SiblingSummary, ...]:
