@@ -4,6 +4,8 @@ from collections import OrderedDict
 
 BACKOFF_MS = 100  # The delay before failed reads are retried. It doubles until all of them have succeeded.
 BACKOFF_MAX_MS = 2_000
+BURST_KEYS_MIN = 8  # Fewer waiting keys are read separately.
+SEPARATE_MS = 60_000  # So are all keys for this long after a failure, because a batch waits for its slowest key.
 
 
 class ReadQueue:
@@ -20,6 +22,7 @@ class ReadQueue:
         self._in_flight: dict[bytes, bool] = {}  # Whether each key must be read again.
         self._delayed: dict[bytes, None] = {}
         self._backoff_ms = BACKOFF_MS
+        self._separate_until_ms = 0
         self._required: set[bytes] = set()  # Keys that need a new read before the watch is in sync.
         self._required_in_flight: set[bytes] = set()
 
@@ -38,6 +41,10 @@ class ReadQueue:
     def backlog(self) -> int:
         """The number of reads that resyncs still require, excluding keys whose last read failed."""
         return len(self._required) + len(self._required_in_flight) - len(self.failing_since_ms)
+
+    def can_share_batch(self, now_ms: int) -> bool:
+        """Return True if enough keys are waiting, and no read has failed recently."""
+        return len(self._queued) >= BURST_KEYS_MIN and now_ms >= self._separate_until_ms
 
     def add(self, key: bytes, *, is_required: bool = False) -> None:
         if is_required:
@@ -86,6 +93,7 @@ class ReadQueue:
         self._required.add(key)
         self.failing_since_ms.setdefault(key, started_at_ms)
         self._delayed[key] = None
+        self._separate_until_ms = now_ms + SEPARATE_MS
         if self.retry_at_ms is None:
             self.retry_at_ms = now_ms + self._backoff_ms
             self._backoff_ms = min(2 * self._backoff_ms, BACKOFF_MAX_MS)
