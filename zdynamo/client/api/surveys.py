@@ -23,18 +23,25 @@ SKIPPED_PARTITIONS = 128
 EMPTY_PAGE = KeysListed(bytes(16), (), b"", more=False)
 
 
+def survey_width(topology: Topology) -> int:
+    """Return the number of consecutive partitions that one survey can cover."""
+    return SURVEY_PARTITIONS if topology.level.active < SURVEY_LEVEL else SURVEY_PARTITIONS_MAX
+
+
 def plan_surveys(survey: SurveyKeys, topology: Topology, *, first: int = 0) -> list[SurveyKeys]:
     """Return copies of a survey that cover the partitions from `first` on, in the order of their first partitions.
 
     The partitions of each have a common owner, which can read all their values.
     """
+    count, width = topology.constants.partitions, survey_width(topology)
+    windows = [tuple(range(start, count)[:width]) for start in range(first, count, width)]
     if topology.level.active < SURVEY_LEVEL:  # A node covers consecutive partitions, whichever are named.
-        return [_covering(survey, tuple(each)) for each in _windows(topology, first, SURVEY_PARTITIONS)]
+        return [_covering(survey, each) for each in windows]
     places, surveys = topology.layout.places, []
     alive = {member.record.id for member in topology.members if member.state == "alive"}
     usable = {place for place, member in enumerate(topology.layout.members) if member.id in alive}
-    for window in _windows(topology, first, SURVEY_PARTITIONS_MAX):
-        rest = tuple(window)
+    for window in windows:
+        rest = window
         while rest:
             candidates = [owner for owner in places[rest[0]] if owner in usable]
             shares = [list(map(contains, map(places.__getitem__, rest), repeat(owner))) for owner in candidates]
@@ -59,11 +66,6 @@ def surveyed_pages(survey: SurveyKeys, outcome: object) -> dict[int, KeysListed]
     listed = dict(outcome.partitions)
     pages = dict.fromkeys(filter(listed.__contains__, survey.partitions or listed), EMPTY_PAGE)
     return pages | {each: KeysListed(outcome.request, listed[each], b"", False) for each in filter(listed.get, pages)}
-
-
-def _windows(topology: Topology, first: int, size: int) -> list[range]:
-    count = topology.constants.partitions
-    return [range(start, count)[:size] for start in range(first, count, size)]
 
 
 def _covering(survey: SurveyKeys, partitions: tuple[int, ...]) -> SurveyKeys:

@@ -232,6 +232,17 @@ class LoopClient(AsyncClient):
         except RequestError as error:
             asyncio.get_running_loop().call_soon(on_outcome, DriverEnded(error))
 
+    def send_many(
+        self, requests: list[ClientRequest], deadline_ms: int, on_outcomes: Callable[[list[Outcome]], None]
+    ) -> None:
+        """Send requests like `send`, but as one batch. `on_outcomes` receives their outcomes in order."""
+        due_ms = now_ms() + deadline_ms
+        batch = Batch(requests, read=list, deadline_ms=deadline_ms, due_ms=due_ms, completion=on_outcomes)
+        try:
+            self._driver().submit(batch)
+        except RequestError as error:
+            asyncio.get_running_loop().call_soon(on_outcomes, batch.outcome_at_end(DriverEnded(error)))
+
     async def run_steps(self, steps: StepsTo[T]) -> T:
         """Run a multi-step operation whose requests keep their own `token` fields, as in `send`."""
         return await asyncio.create_task(self._run(steps), context=Context())

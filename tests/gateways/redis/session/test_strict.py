@@ -14,7 +14,7 @@ from zdynamo.gateways.redis.session.keyless import PONG
 from zdynamo.gateways.redis.session.pipeline import SKIPPED, WINDOW
 from zdynamo.gateways.redis.session.snapshot import CHANGING
 from zdynamo.gateways.redis.session.state import NOT_ATOMIC
-from zdynamo.protocol.client import Get, Mutate, OutcomeUnknown
+from zdynamo.protocol.client import Get, GetKeys, Mutate, OutcomeUnknown
 
 BUCKET = "redis0"
 
@@ -300,3 +300,28 @@ async def test_the_commands_behind_a_failed_write_do_not_run(relay):
     skipped = Error(SKIPPED.encode())
     assert code_of(failed) in ("UNKNOWN", "TRYAGAIN")
     assert later == [skipped, skipped, skipped, b"x", skipped]
+
+
+@pytest.mark.parametrize("is_pipeline", [False, True])
+@in_event_loop
+async def test_many_keys_are_read_in_chunks_and_again_if_one_changes_meanwhile(relay, db, is_pipeline):
+    keys = [f"many{number}" for number in range(40)]
+    db.put_many(dict.fromkeys(keys, b"old"), bucket=BUCKET)
+
+    def change_after_first_chunk(request):
+        response = relay.forward(request)
+        if isinstance(request, GetKeys):
+            relay.script = relay.forward
+            db.put_many(dict.fromkeys(keys[-2:], b"new"), bucket=BUCKET)
+        return response
+
+    async with unbound_server(relay.address) as server:
+        peer = Peer(server)
+        peer.send("GET a")  # The client learns the topology.
+        await peer.replies()
+        relay.script = change_after_first_chunk
+        peer.send(*([f"GET {key}" for key in keys] if is_pipeline else ["MGET " + " ".join(keys)]))
+        replies = await peer.replies()
+
+    assert (replies if is_pipeline else replies[0]) == 38 * [b"old"] + 2 * [b"new"]
+    assert sum(isinstance(each, Get) for each in relay.received) < 10

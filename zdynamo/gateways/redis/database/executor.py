@@ -21,6 +21,7 @@ from zdynamo.gateways.redis.database.key_queue import JOB_OPERATIONS_MAX, Contex
 from zdynamo.gateways.redis.database.keyspace import Keyspace
 from zdynamo.gateways.redis.database.requests import Condition, Target
 from zdynamo.gateways.redis.database.scan import Positions, Scan
+from zdynamo.gateways.redis.database.shared_reads import SharedReads
 from zdynamo.gateways.redis.database.single import OnResult, Single
 from zdynamo.gateways.redis.database.streaks import Streaks
 from zdynamo.gateways.redis.replies import CommandError, Reply
@@ -105,6 +106,10 @@ class Database:
         on_read = partial(complete, future, target.condition_in)
         self._context.client.send(target.read(), self._context.timeout_ms, on_read)
         return future
+
+    def shared_reads(self, token: bytes, number: int) -> SharedReads:
+        """Return a reader for the keys of one command."""
+        return SharedReads(self._context, token, bucket_of(number))
 
     async def check_writable(self, token: bytes, number: int, key: bytes, entry: Entry) -> None:
         """Raise the CommandError that storing the entry would cause now, such as a full disk, without changing the key.

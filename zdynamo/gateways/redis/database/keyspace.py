@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Sequence, Sized
 from functools import partial
 
 from zdynamo.client.api.bulk_delete import send_batch
-from zdynamo.client.api.surveys import surveyed_pages
+from zdynamo.client.api.surveys import continuation, plan_surveys, surveyed_pages
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
@@ -26,7 +26,6 @@ from zdynamo.gateways.redis.database.failures import (
 from zdynamo.gateways.redis.database.requests import Target, state_in
 from zdynamo.gateways.redis.replies import OK, SYNTAX_ERROR, CommandError, Refusal, Reply, check_arity
 from zdynamo.protocol.client import (
-    SURVEY_PARTITIONS,
     ClientRequest,
     Delete,
     DescribeCluster,
@@ -124,17 +123,22 @@ class Keyspace:
                 raise unusable_bucket(bucket)
         return topology
 
-    async def survey(self, bucket: str, first: int, prefix: bytes, limit: int = 0) -> dict[int, KeysListed]:
-        """Return the only page of each partition that one request can list, from the partition `first` on."""
-        survey = SurveyKeys(UNSENT, "", 0, bucket, first, prefix, token=self._token, limit=limit)
+    async def survey(self, bucket: str, partitions: range, prefix: bytes, limit: int) -> dict[int, KeysListed]:
+        """Return the only page of each of these partitions that one request can list."""
+        header = UNSENT, "", 0, bucket, partitions[0], prefix
+        survey = SurveyKeys(*header, token=self._token, limit=limit, partitions=tuple(partitions))
         return surveyed_pages(survey, *await self.ask([survey]))
 
     async def _list(self, bucket: str, topology: Topology, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
         """Yield the keys that start with the prefix, several pages at a time."""
         partitions = range(topology.constants.partitions)
         surveyed: set[int] = set()
-        for first in partitions[::SURVEY_PARTITIONS]:
-            found = await self.survey(bucket, first, prefix)
+        surveys = plan_surveys(SurveyKeys(UNSENT, "", 0, bucket, 0, prefix, token=self._token), topology)
+        while surveys:
+            survey = surveys.pop(0)
+            (outcome,) = await self.ask([survey])
+            surveys += continuation(survey, outcome)
+            found = surveyed_pages(survey, outcome)
             surveyed.update(found)
             yield [key for page in found.values() for key in page.keys]
         pending = [(each, b"") for each in partitions if each not in surveyed]  # The partition and the last key listed.

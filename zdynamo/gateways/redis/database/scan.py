@@ -15,12 +15,13 @@ from typing import NamedTuple
 
 import xxhash
 
+from zdynamo.client.api.surveys import survey_width
 from zdynamo.common.system import monotonic
 from zdynamo.gateways.redis.commands import Arguments
 from zdynamo.gateways.redis.commands.patterns import literal_prefix, matches, parse_cursor, parse_scan_options
 from zdynamo.gateways.redis.database.keyspace import ARITIES, PAGE_KEYS, Keyspace, check_size
 from zdynamo.gateways.redis.replies import Reply, check_arity
-from zdynamo.protocol.client import SURVEY_PARTITIONS, KeysListed
+from zdynamo.protocol.client import KeysListed
 
 CURSOR_MAX = 2**53 - 1  # The largest integer that a JavaScript number represents exactly.
 EXAMINED_KEYS_MAX = 10_000  # A call returns after listing this many keys, or after half of the timeout.
@@ -71,7 +72,7 @@ class Scan:
         self._options = parse_scan_options(arguments[2:], allows_type=True)
         self._prefix = literal_prefix(self._options.pattern)
         self._due_ms = monotonic.now_ms() + keyspace.timeout_ms // 2
-        self._partitions = 0
+        self._partitions = self._survey_width = 0
         self._examined = self._read = 0
         self._found: list[bytes] = []
         self._prefetched: dict[int, KeysListed] = {}  # The first pages of the following partitions.
@@ -81,6 +82,7 @@ class Scan:
         """Return the next cursor and the keys. Raises: CommandError."""
         topology = await self._keyspace.describe([self._bucket])
         self._partitions = topology.constants.partitions
+        self._survey_width = survey_width(topology)
         partition, position = self._cursor % self._partitions, Position()
         if partition != self._cursor:
             position = await self._search(partition)
@@ -128,9 +130,10 @@ class Scan:
         is_sparse = self._examined + self._read < SPARSE_KEYS * finished
         can_continue = not self._is_done() or (self._options.type_name is None and not self._is_spent())
         if is_sparse and can_continue and self._unsurveyed <= partition < self._partitions:
-            self._unsurveyed = partition + SURVEY_PARTITIONS
+            partitions = range(partition, self._partitions)[: self._survey_width]
+            self._unsurveyed = partitions.stop
             limit = self._room() if len(self._found) == self._examined else 0  # Unless some keys did not match.
-            surveyed = await self._keyspace.survey(self._bucket, partition, self._prefix, limit)
+            surveyed = await self._keyspace.survey(self._bucket, partitions, self._prefix, limit)
             self._prefetched |= {each: page for each, page in surveyed.items() if len(page.keys) <= PAGE_KEYS}
             self._examined += sum(len(page.keys) for page in surveyed.values())
 

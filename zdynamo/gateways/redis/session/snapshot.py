@@ -13,7 +13,8 @@ import asyncio
 from collections.abc import Iterator
 
 from zdynamo.common.system.monotonic import now_ms
-from zdynamo.gateways.redis.commands import Plan
+from zdynamo.gateways.redis.commands import Operation, Plan
+from zdynamo.gateways.redis.commands.expiry import uses_clock
 from zdynamo.gateways.redis.database.requests import Condition
 from zdynamo.gateways.redis.replies import Error, Reply
 from zdynamo.gateways.redis.session.fanout import Fanout, Group, Pending
@@ -34,6 +35,7 @@ class Snapshot(Fanout):
     def __init__(self, session: Session, plan: Plan, retry_ms: int) -> None:
         """Prepare the first attempt. Further ones start only within `retry_ms`."""
         super().__init__(session, plan, None)
+        self._reads = session.gateway.database.shared_reads(session.token, session.number)
         self._probed: dict[Group, Condition | None] = {}
         self._changed: set[Group] = set()  # In the latest round.
         self._ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -84,10 +86,13 @@ class Snapshot(Fanout):
         return {self._operations[group[0]].key for group in groups}
 
     def _submit(self, group: Group, condition: Condition | None) -> Pending:
-        if group in self._probed:
-            return super()._submit(group, self._probed.pop(group))
-        session = self._session
-        return session.gateway.database.condition(session.token, session.number, self._operations[group[0]].key)
+        operation = self._operations[group[0]]
+        if group not in self._probed:
+            return self._reads.probe(operation.key)
+        probed = self._probed.pop(group)
+        if probed and len(group) == 1 and type(operation) is Operation and not uses_clock(operation.arguments):
+            return self._reads.execute(operation, probed)
+        return super()._submit(group, probed)
 
     def _store(self, group: Group, replies: list[Reply] | Condition | None) -> None:
         if isinstance(replies, Condition):
