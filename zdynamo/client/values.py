@@ -54,12 +54,12 @@ class Value(Struct, Generic[V, N], frozen=True):
     expires_ms: int = 0  # Unix time. If zero, the value never expires.
 
     def __bool__(self) -> bool:
-        return self.exists
+        return bool(self.siblings)
 
     @property
     def exists(self) -> bool:
         """True if the key has a value, even a falsy value such as 0."""
-        return bool(self.siblings)
+        return bool(self)
 
     @property
     def version(self) -> int | None:
@@ -108,7 +108,8 @@ def value_of(outcome: Outcome, resolver: Resolver | None = None) -> Value:
     """Convert the outcome of a get to a Value. Raises: RequestError, Malformed."""
     if type(outcome) is Found and len(outcome.siblings) == 1:
         (only,) = outcome.siblings
-        return Value([decode_value(only.content_type, only.value)], outcome.context, None, only.expires_ms)
+        value = decode_value(only.content_type, only.value) if only.content_type else only.value
+        return Value([value], outcome.context, None, only.expires_ms)
     if isinstance(outcome, Absent):
         return Value([], outcome.context)
     if not isinstance(outcome, Found):

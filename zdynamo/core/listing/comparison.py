@@ -69,7 +69,7 @@ class Comparison(Operation):
         """Return the highest epoch that any response has for each partition."""
         first, *others = [each.epochs for each in self.responses.values()]
         highest = dict(first)
-        for epochs in others:
+        for epochs in filter(first.__ne__, others):
             for partition, epoch in epochs.items() - highest.items():
                 highest[partition] = max(epoch, highest.get(partition, 0))
         return highest

@@ -8,8 +8,9 @@ A result must also have two properties of a get that a page lacks, so the condit
 """
 
 from functools import partial
-from itertools import repeat, takewhile
+from itertools import filterfalse, groupby, repeat, takewhile
 from math import inf
+from operator import itemgetter
 
 from msgspec.structs import replace
 
@@ -23,7 +24,7 @@ from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.listing.comparison import Comparison, Comparisons, select_prefix
 from zdynamo.core.records.register import Register
 from zdynamo.protocol.client import Absent, Found, GetKeys, KeysServed
-from zdynamo.protocol.keyspace import storage_key
+from zdynamo.protocol.keyspace import PREFIX_BYTES, storage_keys
 
 NO_REGISTER = Register()
 
@@ -41,18 +42,17 @@ class KeyLists(Service):
 
     def begin(self, client: bytes, chunk: GetKeys, due_ms: int) -> list[Effect]:
         """Compare the keys of a chunk for which this node is the idle proposer."""
-        bucket, partitions, grouped = chunk.bucket.encode(), self._placement.partitions, self._placement.grouped
-        keys = [storage_key(bucket, key, partitions, grouped) for key in chunk.keys]
-        idle_term = self._proposer.idle_term
-        terms = {each: 0 for each in sorted({key[0] << 8 | key[1] for key in keys}) if self._is_first_owner(each)}
-        idle = []
-        for key in sorted(set(keys)):
-            if (partition := key[0] << 8 | key[1]) in terms and (term := idle_term(key, partition)):
-                terms[partition] = term
-                idle.append(key)
+        keys = storage_keys(chunk.bucket.encode(), chunk.keys, self._placement.partitions, self._placement.grouped)
+        terms: dict[int, int] = {}
+        idle: list[bytes] = []
+        for prefix, group in groupby(sorted(set(keys)), itemgetter(slice(PREFIX_BYTES))):
+            partition = int.from_bytes(prefix)
+            if self._is_first_owner(partition) and (term := self._proposer.held_term(partition)):
+                terms[partition] = term.number
+                idle += filterfalse(term.proposals.__contains__, group)
         if not idle:
             return undecided(client, chunk)
-        selection = replace(select_prefix(chunk.bucket, list(filter(terms.get, terms))), keys=idle)
+        selection = replace(select_prefix(chunk.bucket, list(terms)), keys=idle)
         comparison = Comparison(selection, chunk.request, value_bytes=inf)
         self._comparisons.read(comparison)
         respond = partial(self._respond, client, chunk, keys, terms, comparison)

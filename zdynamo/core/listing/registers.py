@@ -10,9 +10,9 @@ effect afterwards.
 
 from collections.abc import Iterable
 from functools import partial
-from itertools import chain, compress, repeat
+from itertools import chain, compress
 from math import inf
-from operator import attrgetter, itemgetter, lt, not_, rshift
+from operator import itemgetter
 from typing import cast
 
 from xxhash import xxh3_64_intdigest
@@ -23,7 +23,7 @@ from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.commands import read
 from zdynamo.core.listing.base import Listing, Listings
-from zdynamo.core.listing.comparison import Comparison, Comparisons, Rows, partitions_in
+from zdynamo.core.listing.comparison import Comparison, Comparisons, Rows
 from zdynamo.core.listing.pages import SCAN_BYTES, without_hidden
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import SEQUENCE_BITS, Envelope, Register, decode_header, decode_payload, envelopes_of
@@ -49,25 +49,23 @@ class RegisterComparisons(Comparisons):
         """For a list of keys, vouch only from the promised term on, as in a direct read."""
         votes = self._replica.votes
         voting = votes.voting_in(selection.partitions, self._placement)
-        states = map(attrgetter("state"), map(self._partitions.__getitem__, voting))
-        voting = list(compress(voting, map("quarantining".__ne__, states)))
-        return dict(
-            zip(voting, votes.promises(voting) if selection.keys else votes.first_vouched_terms(voting), strict=True)
-        )
+        voting = [each for each in voting if self._partitions[each].state != "quarantining"]
+        terms = votes.promises(voting) if selection.keys else votes.first_vouched_terms(voting)
+        return dict(zip(voting, terms, strict=True))
 
     def _digests(self, partitions: list[int]) -> dict[int, int | None]:
-        trees = map(attrgetter("tree"), map(self._partitions.__getitem__, partitions))
-        return dict(zip(partitions, map(getattr, trees, repeat("register_digest"), repeat(None)), strict=True))
+        return {each: self._partitions[each].register_digest for each in partitions}
 
     def _summarize(self, comparison: Comparison, rows: Rows) -> None:
         """Summarize all registers from their envelopes. Only a list of keys needs the contents of tombstones."""
         records = list(map(itemgetter(slice(BIRTH_BYTES, None)), rows.values()))
         envelopes = envelopes_of(records)
-        terms = map(rshift, map(attrgetter("dot.stamp"), envelopes), repeat(SEQUENCE_BITS))
-        have_values = list(map(not_, map(attrgetter("is_tombstone"), envelopes)))
-        summaries = zip(map(xxh3_64_intdigest, records), terms, have_values, strict=True)
-        comparison.summaries = dict(zip(rows, summaries, strict=True))
+        comparison.summaries = {
+            key: (xxh3_64_intdigest(record), envelope.dot.stamp >> SEQUENCE_BITS, not envelope.is_tombstone)
+            for key, record, envelope in zip(rows, records, envelopes, strict=True)
+        }
         pairs = zip(rows, envelopes, strict=True)
+        have_values = map(itemgetter(2), comparison.summaries.values())
         self._unpack(comparison, pairs if comparison.selection.keys else compress(pairs, have_values))
 
     def _unpack(self, comparison: Comparison, envelopes: Iterable[tuple[bytes, Envelope]]) -> None:
@@ -92,11 +90,12 @@ class RegisterComparisons(Comparisons):
 
     def _check_epochs(self, comparison: Comparison) -> None:
         """Doubt each register for whose term some voter does not vouch."""
-        summaries = comparison.summaries
-        terms = list(map(itemgetter(1), summaries.values()))
-        first_terms = map(comparison.highest_epochs().get, partitions_in(summaries), repeat(NO_TERM))
-        comparison.doubtful.update(compress(summaries, map(lt, terms, first_terms)))
-        comparison.doubtful.update(compress(summaries, map(not_, terms)))  # Those with `NO_TERM`.
+        first_terms = comparison.highest_epochs()
+        comparison.doubtful.update([
+            key
+            for key, (_, term, _) in comparison.summaries.items()
+            if term == NO_TERM or term < first_terms.get(key[0] << 8 | key[1], NO_TERM)
+        ])  # fmt: skip
 
 
 class RegisterListings(Listings):
