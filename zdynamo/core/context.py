@@ -6,6 +6,7 @@ from typing import NamedTuple
 from zdynamo.core.background.throttle import Throttle
 from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.component import Component
+from zdynamo.core.durability.continuations import Continuations
 from zdynamo.core.peers.response_times import ResponseTimes
 from zdynamo.core.peers.timeouts import PeerTimeouts
 from zdynamo.core.pending import Pending
@@ -30,6 +31,7 @@ class NodeContext(NamedTuple):
     peer_timeouts: PeerTimeouts
     response_times: ResponseTimes
     has_handshake: Callable[[NodeId], bool]  # True if the peer's current process accepts requests from this node.
+    continuations: Continuations
 
 
 class Service(Component):

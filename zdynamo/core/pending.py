@@ -82,7 +82,7 @@ def drop_stale_replicas(responses: dict[NodeId, Any]) -> int:
 def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, after: int | None = None) -> list[Effect]:
     """Return the effects that deliver a response to its origin. `after` is as in `Reply`."""
     if isinstance(origin, bytes):
-        return [Reply(origin, message, after)]
+        return [Reply(origin, message, after)]  # type: ignore[arg-type]  # No client sends a step.
     assert not isinstance(message, LocalAnswer)
     if isinstance(origin, tuple):
         peer, number = origin

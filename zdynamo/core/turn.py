@@ -71,6 +71,7 @@ class Turn:
         self._syncs = node.store.syncs
         self._marks = node.marks
         self._checkpoints = node.checkpoints
+        self._continuations = node.continuations
         self._held = HeldEffects(self._syncs, node.counters, node.generation_of)
 
     @property
@@ -113,6 +114,8 @@ class Turn:
             effects = self._held.hold(effects)
         if self._held.queues:
             effects = self._held.release() + effects
+        if self._continuations.waiting:
+            self._continuations.wake()
         disk_space = self._store.disk_space
         if disk_space != self._disk_space:
             self._disk_space = disk_space

@@ -62,6 +62,7 @@ from zdynamo.protocol.peer import (
     StoreReplica,
 )
 from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
+from zdynamo.protocol.steps import KeyStep, StepResponse
 from zdynamo.protocol.traces import is_context, is_sampled
 
 Traced = DataRequest | ChunkRequest
@@ -139,6 +140,8 @@ class Tracer:
                 continue
             trace = traces[message.request]
             if isinstance(message, Forward):
+                if type(message.message) is KeyStep:  # No node attaches a trace to a step.
+                    continue
                 key = ((frame.sender, message.request), message.message.request)
                 self._open_request(key, message.message, trace, message.deadline_ms, now_ms)
                 continue
@@ -159,8 +162,8 @@ class Tracer:
                 if response := effect.answer.result if type(effect.answer) is Vote else effect.answer:
                     self._end((effect.client, response.request), response)
             elif type(effect) is Send and type(effect.message) is Forwarded:
-                response = effect.message.answer
-                self._end(((effect.to, effect.message.request), response.request), response)
+                if not isinstance(relayed := effect.message.answer, StepResponse):
+                    self._end(((effect.to, effect.message.request), relayed.request), relayed)
             elif type(effect) is Send and isinstance(effect.message, ReplicaResponse):
                 self._end((effect.to, effect.message.request), effect.message)
         return traces

@@ -3,15 +3,16 @@
 import shlex
 
 from zdynamo.core.buckets.catalog import BucketKind, Buckets
-from zdynamo.protocol.client import DataRequest, Delete, Get, Modify, Mutate, Put, Refused, Touch, WrongType
+from zdynamo.protocol.client import Delete, Get, Modify, Mutate, Put, Refused, Touch, WrongType
 from zdynamo.protocol.cluster import DATA_TYPES
 from zdynamo.protocol.keyspace import DEFAULT_BUCKET
 from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.protocol.request_types import REQUEST_TYPES
+from zdynamo.protocol.steps import KeyStep, RoutedRequest
 
 ACCEPTED: dict[str, set[type]] = {
     "plain": {Get, Put, Delete, Touch},
-    "linearizable": {Get, Put, Delete, Touch, Mutate},
+    "linearizable": {Get, Put, Delete, Touch, Mutate, KeyStep},
     **{data_type: {Get, Delete, Touch, Modify} for data_type in DATA_TYPES},
 }
 UPDATED_WITH = {
@@ -21,7 +22,7 @@ UPDATED_WITH = {
 }
 
 
-def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> Refused | WrongType | None:
+def bucket_refusal(message: RoutedRequest, kind: BucketKind, buckets: Buckets) -> Refused | WrongType | None:
     """Return the refusal of a request that its bucket, which is of this kind, cannot serve."""
     name, request = message.bucket, message.request
     if (buckets.awaited or buckets.dropping) and (reason := buckets.unavailable(name)):
@@ -36,9 +37,9 @@ def bucket_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> 
     return None
 
 
-def _kind_refusal(message: DataRequest, kind: BucketKind, buckets: Buckets) -> Refused | WrongType:
+def _kind_refusal(message: RoutedRequest, kind: BucketKind, buckets: Buckets) -> Refused | WrongType:
     name, request = message.bucket, message.request
-    if type(message) is Mutate:
+    if type(message) in (Mutate, KeyStep):
         advice = f"; to add to a counter, use {UPDATED_WITH[kind]}" if kind == "counter" else ""
         remedy = _remedy(name, "--consistency linearizable", buckets)
         cause = RefusalCause.NOT_LINEARIZABLE

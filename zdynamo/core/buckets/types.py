@@ -6,7 +6,7 @@ settings for a while.
 
 from zdynamo.core.records.lifetimes import as_read
 from zdynamo.core.records.record import Record, Sibling, current, has_ended, last_written, one_per_request
-from zdynamo.core.records.register import register_in, stamp_of
+from zdynamo.core.records.register import header_in, register_in, stamp_of
 from zdynamo.protocol.cluster import DATA_TYPES, Bucket, DataType
 
 
@@ -50,8 +50,9 @@ class Linearizable(BucketType):
     """Records are registers. A dead register is due for reaping, which deletes an expired value by consensus."""
 
     def is_dead(self, record: Record, wall_ms: int) -> bool:
+        """Return False for an intent or an unfinished record, however overdue, so that every copy includes it."""
         dead_at_ms = self.dead_at_ms(record)
-        return dead_at_ms is not None and dead_at_ms <= wall_ms
+        return dead_at_ms is not None and dead_at_ms <= wall_ms and not header_in(record).sweep_at_ms
 
     def dead_at_ms(self, record: Record) -> int | None:
         return register_in(record).reap_at_ms if stamp_of(record) else super().dead_at_ms(record)

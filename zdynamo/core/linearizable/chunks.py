@@ -105,7 +105,7 @@ class LinearizableChunks(Service):
                 continue
             encoded = replica.fetch(key)
             register = decode_register(encoded)
-            if register.lease_ms or not (term.is_prepared or register.term == term.number):
+            if register.lease_ms or register.intent or not (term.is_prepared or register.term == term.number):
                 continue
             command = Command(vote.client, mutate.request, key, partition, 0, mutate, expects_done=True)
             ballot = self._proposer.execute(term, [command], register, encoded, reaping_round, horizon_ms)

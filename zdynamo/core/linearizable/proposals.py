@@ -5,8 +5,9 @@ from typing import Literal
 
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.pending import Operation
-from zdynamo.core.records.register import SEQUENCE_BITS, Register
+from zdynamo.core.records.register import SEQUENCE_BITS, Register, decode_register
 from zdynamo.core.ring.placement import Placement
+from zdynamo.errors import Malformed
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.linearizable import Ballot, Ballots, RegisterVote
 
@@ -96,6 +97,47 @@ class Proposal:
         self.queue = [command]  # A command never joins a started proposal, which could return an older value.
         self.batch: list[Command] = []
         self.bundle: Bundle | None = None  # Carries the current phase.
+
+    @property
+    def needs_clock(self) -> bool:
+        """True if the key has an expiry time, or the batch may give it one."""
+        return self.register.expires_ms > 0 or any(command.sets_expiry for command in self.batch)
+
+    def merge_report(self, voter: Nodes, vote: RegisterVote) -> bool:
+        """Merge a voter's response to `Prepare`. Return False if its register is invalid."""
+        if vote.stamp > self.register.stamp:
+            try:
+                register = decode_register(vote.record)
+            except Malformed:
+                return False
+            if register.stamp != vote.stamp:
+                return False
+            self.register, self.encoded, self.holders = register, vote.record, frozenset()
+        if vote.stamp == self.register.stamp:
+            self.holders |= voter
+        self.horizon_ms = max(self.horizon_ms, vote.horizon_ms)
+        return True
+
+    def take_repeats(self, batch: list[Command]) -> list[Command]:
+        """Remove the queued attempts of a committed batch's writes, such as hedges, and give them the same responses.
+
+        Steps are no repeats, because all steps of a transaction have its request ID.
+        """
+        writes = [(each, each.mutate) for each in batch if each.mutate and not each.step]
+        responses = {(each.request, mutate.issued_ms): each.response for each, mutate in writes}
+        for each in self.queue:
+            mutate = None if each.step else each.mutate
+            each.response = responses.get((each.request, mutate.issued_ms)) if mutate else None
+        repeats = [command for command in self.queue if command.response]
+        self.queue = [command for command in self.queue if not command.response]
+        return repeats
+
+
+def has_writes(batch: list[Command]) -> bool:
+    for command in batch:  # noqa: SIM110 - a generator would double the cost of this hot path
+        if command.mutate or command.is_rewrite or command.step:
+            return True
+    return False
 
 
 class Bundle(Operation):

@@ -19,7 +19,6 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.chunks import undecided
 from zdynamo.core.events import Effect, Reply
-from zdynamo.core.linearizable.commands import read
 from zdynamo.core.linearizable.proposer import Proposer
 from zdynamo.core.listing.comparison import Comparison, Comparisons, select_prefix
 from zdynamo.core.records.register import Register
@@ -77,7 +76,7 @@ class KeyLists(Service):
         held = {each for each in comparison.confirmed if each in local and promised[each] == terms[each]}
         found, doubtful, reached = comparison.results, comparison.doubtful, comparison.reached
         results: dict[bytes, Found | Absent] = {
-            key: found.get(key) or read(NO_REGISTER, key, chunk.request)
+            key: found.get(key) or self._proposer.executor.read(NO_REGISTER, key, chunk.request)
             for key in comparison.selection.keys
             if key[0] << 8 | key[1] in held and key not in doubtful and (reached is None or key <= reached)
         }

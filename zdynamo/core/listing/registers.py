@@ -78,7 +78,10 @@ class RegisterComparisons(Comparisons):
             if not ((register.version or envelope.is_tombstone) and vouches_for(register, NO_TERM)):
                 comparison.summaries[key] = 0, NO_TERM, True
             elif type(register) is Register and size + len(envelope.payload) <= bytes_max:
-                results[key] = read(register, key, request, register.lease_ms and lease_left_ms(key, register))
+                if register.version:
+                    results[key] = read(register, key, request, register.lease_ms and lease_left_ms(key, register))
+                else:
+                    results[key] = read(register, key, request, reaping_round=self._partitions.of(key).round)
                 size += len(envelope.payload)
         comparison.result_bytes = size
 

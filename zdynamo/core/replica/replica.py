@@ -225,8 +225,10 @@ class Replica:
         """Return True if a register needs no proposal to be read, provided that a majority has it on disk and agrees.
 
         The caller chooses a `first_term` from the partition's `first_vouched_terms` on, or checks the term later. Only
-        a proposer may decide an expiry.
+        a proposer may decide an expiry, and a held register may lack a committed write.
         """
+        if register.sweep_at_ms:
+            return False
         if register.expires_ms and (register.has_expired(self.clock.wall_ms) or not self.clock.is_trusted):
             return False
         return register.term >= first_term
@@ -400,10 +402,9 @@ class Replica:
         old = header_in(local)
         if new.stamp <= old.stamp:
             return "" if new.stamp else "malformed"
-        if self.store.disk_space != "enough":
-            grows = new.version and len(encoded) > len(local_encoded) + 2 * RECEIPT_BYTES
-            if grows or self.store.disk_space == "none":
-                return "disk"
+        disk_space = self.store.disk_space
+        if disk_space != "enough" and (disk_space == "none" or _grows(key, new, len(encoded) - len(local_encoded))):
+            return "disk"
         self.votes.on_stored(key[0] << 8 | key[1], new.stamp >> SEQUENCE_BITS)
         self._write(key, NO_BIRTH, local, local_encoded, record, encoded)
         if new.lease_ms:
@@ -412,8 +413,11 @@ class Replica:
             self.leases.forget(key)
         if not old.stamp and local_encoded:  # An ordinary record that predates the bucket.
             self.tombstones.replace(key, local, record)
-        elif new.expires_ms or old.expires_ms or not new.version or not old.version:
-            self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms, has_value=new.version > 0)
+        elif (
+            new.expires_ms or old.expires_ms or not (new.version and old.version) or new.sweep_at_ms or old.sweep_at_ms
+        ):
+            has_value = not record.siblings[0].tombstone
+            self.tombstones.move(key, old.reap_at_ms if old.stamp else None, new.reap_at_ms, has_value=has_value)
         self.store.syncs.request(key)
         return ""
 
@@ -476,6 +480,15 @@ class Replica:
             self.tombstones.move(key, old_ms or None, new_ms or None, has_value=succession.tombstone != "new")
         if self.observer:
             self.observer.on_changed(key, is_deletion=succession.tombstone == "new")
+
+
+def _grows(key: bytes, register: Register, added_bytes: int) -> bool:
+    """Return True if a register adds data, which a nearly full disk refuses. Transactions must still delete and end."""
+    if not key[PREFIX_BYTES]:  # Only the bucket of transaction records has an empty name.
+        return False
+    if register.intent:
+        return bool(register.intent.change and register.intent.change.value)
+    return register.version > 0 and added_bytes > 2 * RECEIPT_BYTES
 
 
 def _summaries(siblings: Sequence[Sibling]) -> tuple[SiblingSummary, ...]:

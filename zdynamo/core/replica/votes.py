@@ -180,7 +180,7 @@ class Votes:
         then restore the value.
         """
         is_current = register.term == self.promised(partition)
-        return not register.version and is_current and self.can_vote(partition, placement)
+        return not (register.version or register.sweep_at_ms) and is_current and self.can_vote(partition, placement)
 
     def adopt(self, placement: Placement, before: Placement | None) -> None:
         """Apply a view's layout."""
