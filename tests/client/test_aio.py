@@ -44,8 +44,10 @@ def test_both_clients_have_the_same_calls_with_the_same_parameters():
 
     assert set(blocking) == set(awaited)
     for name, method in blocking.items():
-        parameters = inspect.signature(method).parameters
-        assert list(inspect.signature(awaited[name]).parameters.values()) == list(parameters.values()), name
+        own, other = (dict(inspect.signature(each).parameters) for each in (method, awaited[name]))
+        if name == "run_transaction":  # Its function is a coroutine function.
+            other["function"] = other["function"].replace(annotation=own["function"].annotation)
+        assert list(other.values()) == list(own.values()), name
 
 
 def test_every_method_has_a_signature_and_docstring():

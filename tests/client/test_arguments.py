@@ -76,7 +76,7 @@ VALID_BY_METHOD = {  # None omits a parameter that excludes another.
     "watch": {"key": None},
 }
 EXCLUDES = {"first": "prefix", "key": "prefix", "ttl_ms": "expires_ms", "keep_ttl": "ttl_ms"}
-METHODS = [name for name in dir(Client) if not name.startswith("_") and name != "close"]
+METHODS = [name for name in dir(Client) if not name.startswith("_") and name != "close" and "transact" not in name]
 BUCKET_CHANGES = ("create_bucket", "set_bucket", "drop_bucket")  # Each takes a round of consensus on the layout.
 CLEAR_ERRORS = (TypeError, ValueError, errors.ZdynamoError)
 

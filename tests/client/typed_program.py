@@ -3,7 +3,20 @@
 from dataclasses import dataclass
 from typing import Any, assert_type
 
-from zdynamo import DELETE, AsyncClient, Client, KeyEvent, Range, StatusEvent, Value
+from zdynamo import (
+    DELETE,
+    AsyncClient,
+    AsyncTransaction,
+    Check,
+    Client,
+    Increment,
+    KeyEvent,
+    Put,
+    Range,
+    StatusEvent,
+    Transaction,
+    Value,
+)
 from zdynamo.errors import ZdynamoError
 from zdynamo.testkit import simulate
 
@@ -70,6 +83,39 @@ async def awaited(db: AsyncClient) -> None:
         if event.type == "put":
             assert_type(event.value, Order)
     await orders.put("7", 1)  # type: ignore[arg-type]
+
+
+def transactions(db: Client) -> None:
+    orders = db.bucket("orders", type=Order)
+
+    def reorder(tx: Transaction) -> int:
+        order = assert_type(tx.get("7", bucket=orders).value, Order | None)
+        tx.put("8", order or Order(1), bucket=orders)
+        tx.put("count", tx.get("count").value + 1)
+        return len(tx.get_many(["7", ("carts", b"7")]))
+
+    def mistaken(tx: Transaction[Order, None]) -> None:
+        tx.put("7", 1)  # type: ignore[call-overload]
+
+    assert_type(db.run_transaction(reorder, bucket="shop", idempotency_key="order-8"), int)
+    assert_type(orders.run_transaction(lambda tx: tx.get("7").value), Order | None)
+    assert_type(orders.get_many(["7"], atomic=True)["7"].value, Order | None)
+    assert_type(db.get_many([("orders", "7"), ("carts", "7")], atomic=True)["orders", "7"].value, Any)
+    check = Check("7", version=orders.get("7").version, bucket=orders)
+    results = db.transact([Increment("stock", -1, minimum=0), Put("8", Order(1), version=0, bucket=orders), check])
+    assert_type((results[0].value, results[1].version, results.is_replay), tuple[int, int, bool])
+
+
+async def awaited_transactions(db: AsyncClient) -> None:
+    orders = db.bucket("orders", type=Order)
+
+    async def reorder(tx: AsyncTransaction[Order, None]) -> bool:
+        tx.put("8", assert_type((await tx.get("7")).value, Order | None) or Order(1))
+        return True
+
+    assert_type(await orders.run_transaction(reorder), bool)
+    assert_type((await orders.transact([Put("7", Order(1))]))[0].version, int)
+    await orders.run_transaction(lambda tx: tx.delete("7"))  # type: ignore[arg-type, return-value]
 
 
 def untyped() -> None:

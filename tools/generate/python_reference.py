@@ -37,14 +37,17 @@ HEAD = """\
 This page is generated from the docstrings, which `help(zdynamo.Client)` also shows. For an introduction, see the
 [Python guide](../guide/python.md).
 
-[Clients](#clients) | [Results](#results) | [Locks](#locks) | [Watches](#watches) | [Exceptions](#exceptions) |
-[Merge functions](#merge-functions) | [Test fixtures](#test-fixtures) | [Simulator](#simulator)
+[Clients](#clients) | [Results](#results) | [Transactions](#transactions) | [Locks](#locks) | [Watches](#watches) |
+[Exceptions](#exceptions) | [Merge functions](#merge-functions) | [Test fixtures](#test-fixtures) |
+[Simulator](#simulator)
 
 | Type in a signature | Meaning |
 |---|---|
 | `Duration` | A number of milliseconds, or a `timedelta` |
 | `V` | The type of a [typed handle](../guide/typed.md), and otherwise `Any` |
 | `N` | The type of a missing value: `None` in a typed handle, and otherwise `Any` |
+| `A` | A key, or a pair of a bucket and a key |
+| `BucketOrHandle` | The name of a bucket, or a handle from `Client.bucket` |
 | `Deletion` | `zdynamo.DELETE` |
 | `D` | In `update`, `None` if the function can return `DELETE` |
 | `Resolver` | A function that merges a list of siblings into one value |
@@ -68,6 +71,22 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
     "Results": (
         RESULTS,
         [zdynamo.Value, zdynamo.Range, Keys, AsyncKeys, zdynamo.BucketInfo, zdynamo.DropStatus, Report, Setting],
+    ),
+    "Transactions": (
+        "Import these from `zdynamo`. `AsyncTransaction` has the methods `put` and `delete` of `Transaction`.",
+        [
+            zdynamo.Operation,
+            zdynamo.Put,
+            zdynamo.Delete,
+            zdynamo.Increment,
+            zdynamo.Append,
+            zdynamo.Expire,
+            zdynamo.Check,
+            zdynamo.TransactionResults,
+            zdynamo.OperationResult,
+            zdynamo.Transaction,
+            zdynamo.AsyncTransaction,
+        ],
     ),
     "Locks": (
         "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",

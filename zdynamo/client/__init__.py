@@ -10,10 +10,22 @@ from zdynamo.client.api.buckets.drop import DropStatus
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.locking.holders import LockHolder
 from zdynamo.client.api.ranges import Range
+from zdynamo.client.api.transactions.operations import (
+    Append,
+    Check,
+    Delete,
+    Expire,
+    Increment,
+    Operation,
+    OperationResult,
+    Put,
+    TransactionResults,
+)
 from zdynamo.client.api.update import DELETE
 from zdynamo.client.api.watching import KeyEvent, StatusEvent, WatchEvent
 from zdynamo.client.blocking import Client
 from zdynamo.client.locks import AsyncLock, Lock
+from zdynamo.client.transactions import AsyncTransaction, Transaction
 from zdynamo.client.values import Value
 from zdynamo.client.watch import Watch
 from zdynamo.common.system.platforms import import_attribute
@@ -23,17 +35,28 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DELETE",
+    "Append",
     "AsyncClient",
     "AsyncLock",
+    "AsyncTransaction",
     "AsyncWatch",
     "BucketInfo",
+    "Check",
     "Client",
+    "Delete",
     "DropStatus",
+    "Expire",
+    "Increment",
     "KeyEvent",
     "Lock",
     "LockHolder",
+    "Operation",
+    "OperationResult",
+    "Put",
     "Range",
     "StatusEvent",
+    "Transaction",
+    "TransactionResults",
     "Value",
     "Watch",
     "WatchEvent",

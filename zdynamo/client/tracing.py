@@ -8,12 +8,13 @@ from opentelemetry.trace import Span, SpanKind, TracerProvider
 
 from zdynamo.client.engine.calls import Batch, Call, Submission
 from zdynamo.client.engine.outcomes import CLIENT_OUTCOME_NAMES
-from zdynamo.common.spans import FAILED, REQUESTS, end, of_key, trace_of
-from zdynamo.protocol.client import DataRequest
+from zdynamo.common.spans import BUCKET, FAILED, REQUESTS, end, of_key, trace_of
+from zdynamo.protocol.client import DataRequest, Transact
 from zdynamo.protocol.request_types import REQUEST_TYPES
 from zdynamo.protocol.traces import NOT_SAMPLED
 
 MANY = "zdynamo.client.many"
+TRANSACT = "zdynamo.client.transact"
 
 
 class CallSpans:
@@ -37,6 +38,9 @@ class CallSpans:
             name = f"zdynamo.client.{REQUEST_TYPES[type(request)].name}"
             context = self._begin(submission, name, of_key(request.bucket, request.key))
             submission.request = replace(request, trace=context)
+        elif isinstance(submission, Call) and isinstance(submission.request, Transact):
+            attributes = {BUCKET: submission.request.bucket, REQUESTS: len(submission.request.operations)}
+            submission.request = replace(submission.request, trace=self._begin(submission, TRANSACT, attributes))
 
     def cancel(self, submission: Submission[Any]) -> None:
         if isinstance(submission.read, SpanEnd):

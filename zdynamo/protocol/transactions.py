@@ -64,6 +64,11 @@ class Transact(Struct, array_like=True, tag=36, frozen=True):
     token_name: str = ""  # the node replaces it, because each token name has its own idempotency keys
 
     @property
+    def size(self) -> int:
+        """The bytes that count against `TRANSACTION_BYTES_MAX`."""
+        return sum(len(each.key) + len(each.content_type) + len(each.value) for each in self.operations)
+
+    @property
     def is_locked_read(self) -> bool:
         return not self.idempotency_key and all(each.operation in READS for each in self.operations)
 

@@ -13,7 +13,17 @@ from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.driver import Driver
 from zdynamo.client.engine.events import Complete
 from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.protocol.client import ClientRequest, Done, Modified, Mutate, Mutated, OutcomeUnknown, WriteRequest
+from zdynamo.protocol.client import (
+    ClientRequest,
+    Done,
+    Modified,
+    Mutate,
+    Mutated,
+    OutcomeUnknown,
+    Transact,
+    Transacted,
+    WriteRequest,
+)
 
 REASON = "the test cluster lost the response"
 
@@ -58,13 +68,17 @@ class LostResponses:
         return complete
 
     def _outcome(self, request: ClientRequest, outcome: Outcome) -> Outcome:
-        if not (isinstance(request, WriteRequest) and isinstance(outcome, Done | Mutated | Modified)):
+        if isinstance(request, Transact) and isinstance(outcome, Transacted) and not request.is_locked_read:
+            buckets = {each.bucket for each in request.operations}
+        elif isinstance(request, WriteRequest) and isinstance(outcome, Done | Mutated | Modified):
+            buckets = {request.bucket}
+        else:
             return outcome
         if isinstance(request, Mutate) and request.is_lease and request.operation == "touch":
             return outcome  # Renewals run on a timer, so they would make the count unpredictable.
         with self._lock:
             for loss in self._losses:
-                if loss.writes_left and loss.bucket in (None, request.bucket):
+                if loss.writes_left and buckets and loss.bucket in (None, *buckets):
                     loss.writes_left -= 1
                     if not loss.writes_left:
                         loss.has_happened.set()

@@ -24,6 +24,7 @@ from zdynamo.protocol.client import (
     Stale,
     Topology,
     Touch,
+    Transact,
     WrongType,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
@@ -54,7 +55,7 @@ class Driven:
 
     def step(self, *events) -> None:
         for effect in [effect for event in events for effect in self.core.step(event, self.now_ms)]:
-            if isinstance(effect, Send) and isinstance(effect.message, DataRequest | ChangeBucket):
+            if isinstance(effect, Send) and isinstance(effect.message, DataRequest | ChangeBucket | Transact):
                 self.sent.append(effect)
             elif isinstance(effect, Complete):
                 self.outcomes.append(effect.outcome)

@@ -26,7 +26,7 @@ from zdynamo.cli.options import standard_input
 from zdynamo.cli.outcomes import is_linearizable
 from zdynamo.client.api.bulk_delete import delete_listed
 from zdynamo.client.api.bulk_sender import BulkSender
-from zdynamo.client.api.operations import delete_many, get_many
+from zdynamo.client.api.operations import delete_many, get_batch
 from zdynamo.client.engine.calls import Batch, T
 from zdynamo.client.values import Value
 from zdynamo.common.parsing.text import read_lines
@@ -43,7 +43,7 @@ LINE_BYTES_MAX = 16 * 2**20  # Far above the longest key: a list may also consis
 def get_lines(client: "Client", *, exact: bool, accepts_siblings: bool, **options: Any) -> None:
     """Get each key listed on standard input, and print the results as JSON Lines."""
     absent = failed = 0
-    for results in _apply_to_input(client, get_many, options):
+    for results in _apply_to_input(client, get_batch, options):
         for key, found in results.items():
             line = print_result(key, found, exact=exact)
             failed += "error" in line

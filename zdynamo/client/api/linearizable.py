@@ -25,7 +25,7 @@ from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import Outcome, answer_of
 from zdynamo.client.values import N, V, encode_value
 from zdynamo.errors import ConditionFailed, InvalidArgument
-from zdynamo.protocol.client import Mutate, Mutated
+from zdynamo.protocol.client import KeyOperation, Mutate, Mutated
 from zdynamo.protocol.linearizable import INTEGER_MAX
 
 EXPIRES_MS_MAX = 253_402_300_799_999  # The end of the year 9999, which is the limit of `Value.expires_at`.
@@ -177,9 +177,7 @@ def append(
         client.append("order:7", "shipped;", bucket="events")
     """
     bucket = self._bucket_or_default(bucket)
-    if not isinstance(data, str | bytes | bytearray | memoryview):
-        raise TypeError(f"the data to append must be str or bytes, not {type(data).__name__}")
-    request = make_append(key, encode_value(data), bucket, ttl_ms=ttl_ms)
+    request = make_append(key, encode_appended(data), bucket, ttl_ms=ttl_ms)
     return Call(request, read=_result_of, deadline_ms=self._within_ms(deadline_ms))
 
 
@@ -229,7 +227,7 @@ def make_compare_and_set(
     return Mutate(
         *_addressed(key, bucket),
         "put",
-        version=_check_version(version),
+        version=check_version(version),
         content_type=stored[0],
         value=stored[1],
         ttl_ms=lifetime_ms,
@@ -238,7 +236,7 @@ def make_compare_and_set(
 
 
 def make_compare_and_delete(key: str | bytes, bucket: str, *, version: int | None) -> Mutate:
-    return Mutate(*_addressed(key, bucket), "delete", version=_check_version(version))
+    return Mutate(*_addressed(key, bucket), "delete", version=check_version(version))
 
 
 def make_increment(
@@ -268,6 +266,12 @@ def make_expire(key: str | bytes, bucket: str, *, ttl_ms: Duration) -> Mutate:
     return Mutate(*_addressed(key, bucket), "expire", ttl_ms=check_ttl(ttl_ms))
 
 
+def encode_appended(data: str | bytes) -> tuple[str, bytes]:
+    if not isinstance(data, str | bytes | bytearray | memoryview):
+        raise TypeError(f"the data to append must be str or bytes, not {type(data).__name__}")
+    return encode_value(data)
+
+
 def make_append(key: str | bytes, stored: tuple[str, bytes], bucket: str, *, ttl_ms: Duration | None = None) -> Mutate:
     content_type, value = stored
     lifetime_ms = ttl_or_default(ttl_ms)
@@ -279,10 +283,15 @@ def mutated_by(request: Mutate, outcome: Outcome) -> Mutated:
     try:
         return answer_of(outcome, Mutated)
     except ConditionFailed as error:
-        bounds = ("below the minimum", request.minimum), ("above the maximum", request.maximum)
-        beyond = " or ".join(f"{name} of {bound}" for name, bound in bounds if bound is not None)
-        error.args = (f"adding {request.by} would take the value {beyond}, so nothing was written",)
+        error.args = (f"{describe_bounds(request)}, so nothing was written",)
         raise
+
+
+def describe_bounds(increment: Mutate | KeyOperation) -> str:
+    """Return why an increment has failed its condition."""
+    bounds = ("below the minimum", increment.minimum), ("above the maximum", increment.maximum)
+    beyond = " or ".join(f"{name} of {bound}" for name, bound in bounds if bound is not None)
+    return f"adding {increment.by} would take the value {beyond}"
 
 
 def check_range(name: str, number: int, lowest: int, highest: int) -> int:
@@ -292,7 +301,7 @@ def check_range(name: str, number: int, lowest: int, highest: int) -> int:
     return number
 
 
-def _check_version(version: int | None) -> int:
+def check_version(version: int | None) -> int:
     if version is None:
         raise TypeError("version is None, as in an eventually consistent bucket: this call needs a linearizable bucket")
     return check_range("version", version, 0, INTEGER_MAX)

@@ -8,7 +8,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from zdynamo.client.engine.calls import Submission, T
+from zdynamo.client.engine.calls import Batch, Submission, T
 
 
 class Pause(Struct, frozen=True):
@@ -19,3 +19,4 @@ class Pause(Struct, frozen=True):
 
 StepsTo = Generator[Submission[Any] | Pause, Any, T]  # Receives each call's result; returns the method's result.
 Steps = StepsTo[Any]
+BatchOrSteps = Batch[T] | StepsTo[T]

@@ -19,6 +19,8 @@ A retry after a missed quorum needs a token, unless it is the first or leaves an
 needs none either, because it would otherwise be retried until its deadline. Because a single node may bridge a network
 partition, the owners are followed by the nodes that have lost the fewest of them.
 
+A transaction is never hedged, and its delay is no sign of a fault, because it may be waiting for a held key.
+
 Each decision is a `Link` to send the call to, or the time at which to decide again.
 
 A fixed timeout would be too long for a LAN or too short between sites, so hedges compare nodes. The cost is that a
@@ -35,7 +37,7 @@ from zdynamo.client.engine.calls import NODE_DEADLINE_MS_MAX, Call, Chunk
 from zdynamo.client.engine.flow.window import QUEUEING_SHARE
 from zdynamo.client.engine.health import LATE_MS_MIN, LATE_PEAKS, QUEUED_PER_MS, SILENCE_MS_MIN, HealthMonitor, Rank
 from zdynamo.client.engine.routing import Link, Routes
-from zdynamo.protocol.client import Get
+from zdynamo.protocol.client import Get, Transact
 from zdynamo.protocol.hedging import Budget
 from zdynamo.protocol.pieces import DIRECT_BYTES_MAX
 
@@ -100,15 +102,32 @@ class Failover:
                 wait_ms = late_ms
             if 0 < call.hedge_after_ms < wait_ms:
                 wait_ms = call.hedge_after_ms
+        elif type(call.request) is Transact:  # Its checks only probe its node.
+            wait_ms = call.timeout_ms = self._health.silence_ms
         at_ms = now_ms + wait_ms
         return at_ms if at_ms < call.due_ms else call.due_ms
 
     def on_unanswered(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Decide on a hedge before the call's timeout, and on a move after it."""
+        if type(call.request) is Transact:
+            return self._on_waiting_transaction(call, link, now_ms)
         timeout_at_ms = link.outstanding[call.id] + call.timeout_ms
         if now_ms >= timeout_at_ms:
             return self._on_timeout(call, link, now_ms)
         return self._on_late(call, link, now_ms) if call.policy.is_comparable and not call.is_hedged else timeout_at_ms
+
+    def _on_waiting_transaction(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
+        """Move a transaction only if probes show a fault of its node, or much later. It may wait for a held key."""
+        if link.has_ignored_probe(now_ms):
+            self._health.on_silence(link, now_ms)
+        self._health.request_view(link, now_ms)
+        other = self._routes.pick(call.request, call.policy.first_node, [*call.tried, link])
+        if other and call.id not in other.outstanding:
+            is_overdue = now_ms - link.outstanding[call.id] >= _silent_ms_max(call)
+            has_fault = link.rank > max(other.rank, Rank.OVERTAKEN)
+            if (is_overdue or has_fault) and self._grant_retry(call, link, other, now_ms):
+                return other
+        return now_ms + call.timeout_ms
 
     def _on_late(self, call: Call[Any], link: Link, now_ms: int) -> Link | int:
         """Decide on the hedge of a call that `link` has not answered yet."""

@@ -17,7 +17,7 @@ from zdynamo.client.engine.calls import Call, OutageKey
 from zdynamo.client.engine.failover import safe_retry_at_ms
 from zdynamo.client.engine.routing import Link, Routes
 from zdynamo.client.engine.timers import Timers
-from zdynamo.protocol.client import Refused
+from zdynamo.protocol.client import Refused, Transact
 from zdynamo.protocol.refusals import RefusalCause
 
 
@@ -89,7 +89,8 @@ class Outages:
             del self.current[key]
 
     def _key_of(self, call: Call[Any]) -> OutageKey:
-        return getattr(call.request, "bucket", ""), frozenset(self._routes.owners(call.request))
+        owners = () if type(call.request) is Transact else self._routes.owners(call.request)  # It needs others too.
+        return getattr(call.request, "bucket", ""), frozenset(owners)
 
     def _resume(self, call: Call[Any], at_ms: int) -> None:
         if call.state == "delayed":

@@ -147,6 +147,8 @@ def fail(outcome: Outcome) -> NoReturn:
             raise errors.ConditionFailed(context, version=version_in(context))
         case messages.WrongType(reason=reason):
             raise errors.WrongType(reason)
+        case messages.IdempotencyKeyReused(reason=reason):
+            raise errors.IdempotencyKeyReused(reason)
         case messages.Stale():
             raise errors.Refused(STALE, retry=True)
         case messages.OutcomeUnknown(needed=needed, got=got, reason=reason):

@@ -18,7 +18,7 @@ from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.flow.queues import Waiter
 from zdynamo.client.engine.flow.window import SERVED
 from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.protocol.client import DataRequest, Get, ListKeys, Modified, Modify, Mutate, Mutated, SurveyKeys
+from zdynamo.protocol.client import DataRequest, Get, ListKeys, Modified, Modify, Mutate, Mutated, SurveyKeys, Transact
 
 Name = tuple[int, str, bytes]  # The thread, the bucket and the key.
 Parts = dict[Any, Any]  # For each member, field or increment ID that an update names, its effect on that part.
@@ -148,6 +148,8 @@ class WriteOrder:
         for request in waiter.requests if isinstance(waiter, Batch) else [waiter.request]:
             if isinstance(request, DataRequest) and (waiter.is_step or type(request) is not Get):
                 names.add((waiter.thread, request.bucket, request.key))
+            elif type(request) is Transact:
+                names.update((waiter.thread, each.bucket, each.key) for each in request.operations)
             elif waiter.is_step and isinstance(request, ListKeys | SurveyKeys) and not _is_range(request):
                 listings.add((waiter.thread, request.bucket, request.prefix))
         for listing in listings:
