@@ -212,7 +212,9 @@ class Owners:
         return request_id(next(self._numbers))
 
     def step(self, name, event):
-        effects = self.nodes[name].step(event, self.now(name))
+        self.apply(name, self.nodes[name].step(event, self.now(name)))
+
+    def apply(self, name, effects):
         self.stores[name].commit()
         for effect in effects:
             if type(effect) is ToRouter:

@@ -6,6 +6,7 @@ encoded names of the grouped buckets (`Layout.grouped`).
 
 from collections.abc import Container, Iterable, Sequence
 from itertools import repeat
+from operator import indexOf, rshift
 
 import xxhash
 
@@ -13,6 +14,7 @@ HASH_VERSION = 1  # Nodes verify that they use the same hash function.
 PARTITIONS_MAX = 32_768  # 15 bits. Storage keys from 0x8000 up are reserved for the node's internal data.
 BUCKET_BYTES_MAX = 255
 _LENGTH_BYTE = tuple(length.to_bytes() for length in range(BUCKET_BYTES_MAX + 1))  # Every request needs one.
+_SUFFIXES = tuple(map(int.to_bytes, range(2_048), repeat(2)))  # Bounds the time of `key_in_partition`.
 PREFIX_BYTES = 2
 DEFAULT_BUCKET = "default"
 RECORDS_BUCKET = ""  # Stores the records of transactions. No client can use a bucket with this name.
@@ -35,6 +37,15 @@ def partitions_of(bucket: bytes, keys: Iterable[bytes], partitions: int, grouped
     hashed = map(group_of, keys) if bucket in grouped else keys
     hashes = map(xxhash.xxh3_64_intdigest, map((_LENGTH_BYTE[len(bucket)] + bucket).__add__, hashed))
     return [each * partitions >> 64 for each in hashes]
+
+
+def key_in_partition(bucket: bytes, prefix: bytes, partition: int, partitions: int) -> bytes:
+    """Return a prefix with the first suffix that places it in a partition, or the bare prefix if none of them does."""
+    hashes = map(xxhash.xxh3_64_intdigest, map((_LENGTH_BYTE[len(bucket)] + bucket + prefix).__add__, _SUFFIXES))
+    try:
+        return prefix + _SUFFIXES[indexOf(map(rshift, hashes, repeat(65 - partitions.bit_length())), partition)]
+    except ValueError:
+        return prefix
 
 
 def group_partition(bucket: bytes, prefix: bytes, partitions: int, grouped: Container[bytes]) -> int | None:

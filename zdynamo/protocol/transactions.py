@@ -13,7 +13,6 @@ TRANSACTION_BYTES_MAX = 4 * 2**20  # Of the keys, content types and new values o
 IDEMPOTENCY_KEY_BYTES_MAX = 1_024
 MEMO_BYTES_MAX = 64 * 2**10
 RETENTION_MS = 600_000  # How long an idempotency key is kept by default.
-RETENTION_MS_MIN = 60_000  # A delayed attempt can commit for this long, so a shorter retention is raised to it.
 TICKET_BYTES = 16
 READS = ("get", "check")  # The operations that change nothing.
 

@@ -26,8 +26,8 @@ BucketKind = Literal["plain", "linearizable"] | DataType  # Determines which req
 class Buckets:
     """The buckets of the layout and of this node's configuration file, with the cluster's defaults filled in.
 
-    An entry in the layout replaces the whole section of the same name. The built-in `RECORDS_BUCKET` has no entry. It is
-    linearizable for as long as the owners vote, and so outlasts the last linearizable bucket.
+    An entry in the layout replaces the whole section of the same name. The built-in `RECORDS_BUCKET` has no entry.
+    It is linearizable for as long as the owners vote, and so outlasts the last linearizable bucket.
     """
 
     def __init__(self, sections: Iterable[Section], limits: NodeLimits) -> None:

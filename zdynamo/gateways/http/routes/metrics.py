@@ -52,6 +52,7 @@ PROPOSED = "linearizable_requests_total", "Requests to linearizable buckets that
 MAJORITY = "partitions_without_majority", "Partitions in which linearizable buckets have no voting majority, by cause."
 UNAVAILABLE = "buckets_unavailable", "Buckets that refuse requests. A `blocked` bucket cannot be created as configured."
 REMAINING = "transfer_remaining_seconds", "Estimated time until this node has copied or handed off its partitions."
+RESOLVED = "intents_resolved_total", "Held keys that this node released in place of the coordinator, by outcome."
 LOST = "peer_failures_total", "Failures to send to a peer."
 
 METRICS: dict[str, Metric] = {
@@ -171,6 +172,12 @@ METRICS: dict[str, Metric] = {
     "linearizable.copying": Metric(
         "partitions_copying_registers", "Partitions whose linearizable keys this node must copy, including new ones."
     ),
+    "transactions.attempts": Metric("transaction_attempts_total", "Attempts of transactions and of locked reads."),
+    "transactions.commits": Metric("transaction_commits_total", "Transactions that this node has committed."),
+    "transactions.restarts": Metric("transaction_restarts_total", "Attempts that gave way or were too slow."),
+    "transactions.resolved_commits": Metric(*RESOLVED, {"outcome": "committed"}),
+    "transactions.resolved_aborts": Metric(*RESOLVED, {"outcome": "aborted"}),
+    "transactions.swept": Metric("transactions_swept_total", "Commits that the sweep found unfinished."),
     "watch.subscriptions": Metric("watch_subscriptions", "Watches and lock waiters subscribed to this node."),
     "watch.dirty_bytes": Metric("watch_pending_bytes", "Memory for changed keys that watches have yet to receive."),
     "watch.notifications": Metric("watch_notifications_total", "Changed keys reported to watches."),

@@ -1,0 +1,324 @@
+"""The coordinator of a transaction: any node that receives a `Transact`. It stores nothing.
+
+    Hold every key  ->  Decide  ->  respond  ->  Release every key  ->  Finish
+
+An *attempt* is one pass through these steps, and has a new ID. Others may fence it at any time. The transaction then
+restarts with the same *ticket*, so that it eventually becomes the oldest.
+
+Only a response to Decide permits a Release, unless the attempt has definitely not proposed a commit. While the record's
+partition has no majority, nobody can therefore release the keys. Three rules keep this from spreading an outage:
+
+- No Hold is sent while a needed partition is known to lack a majority.
+- A record without an idempotency key lies in the partition of the first key.
+- If no key has the owners of the record, a probe accompanies the Holds. Without its response, nothing is proposed.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from zdynamo.core.buckets.operations import bucket_refusal
+from zdynamo.core.component import Handlers
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import Admission
+from zdynamo.core.events import Effect, Randomness, Reply
+from zdynamo.core.ring.majorities import is_majority, majority_of
+from zdynamo.core.transactions import records
+from zdynamo.core.transactions.procedures import Procedures
+from zdynamo.core.transactions.resolver import STEP_DEADLINE_MS, Resolutions
+from zdynamo.core.transactions.validation import size_of, transaction_error
+from zdynamo.protocol.client import (
+    Absent,
+    ClientAnswer,
+    Found,
+    OutcomeUnknown,
+    QuorumNotMet,
+    Refused,
+    Stale,
+    Transacted,
+    value_bytes_in,
+)
+from zdynamo.protocol.keyspace import RECORDS_BUCKET, partition_of
+from zdynamo.protocol.steps import (
+    Decide,
+    Decided,
+    Failure,
+    Held,
+    Hold,
+    HoldCancelled,
+    HoldFailed,
+    KeyStep,
+    Release,
+    StepDone,
+    TransactionRecord,
+    TransactionStep,
+)
+from zdynamo.protocol.transactions import TRANSACTION_LEVEL, KeyOperation, Transact
+
+PATIENCE_MS = 500  # How long others wait for a first attempt, plus 1 ms for every `KEYS_PER_MS` keys.
+KEYS_PER_MS = 2
+PATIENCE_MS_MAX = 4_000  # The patience doubles up to this, after each attempt that has outlasted it.
+DECIDES_MAX = 3  # If so many have unknown outcomes, the attempt is left to its waiters and the sweep.
+UNFINALIZED = "transactions need feature level 7: upgrade every node, and run zdynamo upgrade finalize"
+CONTENDED = "other transactions have held the keys until the deadline: retry, or use a longer deadline"
+FORGOTTEN = "the record of the transaction has expired"
+
+
+class Transaction(Struct):
+    """One copy of a request, and its current attempt."""
+
+    request: Transact  # With its ticket.
+    due_ms: int
+    patience_ms: int
+    record_key: bytes = b""
+    needs_probe: bool = False
+    attempt_id: bytes = b""
+    layout: int = 0  # In which the attempt has begun.
+    committed: TransactionRecord | None = None  # Set if the attempt has intents to apply.
+
+
+class Coordinator(Service):
+    """Serves `Transact`."""
+
+    def __init__(
+        self, context: NodeContext, admission: Admission, procedures: Procedures, resolver: Resolutions,
+        random: Randomness,
+    ) -> None:  # fmt: skip
+        super().__init__(context)
+        self._admission = admission
+        self._procedures = procedures
+        self._resolver = resolver
+        self._random = random
+
+    def handlers(self) -> Handlers:
+        return {Transact: self.begin}
+
+    def begin(self, client: bytes, request: Transact, due_ms: int) -> list[Effect]:
+        """Start a request unless it is invalid or too large for now. Each key counts as a request."""
+        error = transaction_error(request, self._limits)
+        if error or self._placement.level < TRANSACTION_LEVEL:
+            self._counters["requests.refused"] += 1
+            refusal = Refused.invalid(request.request, error) if error else Refused(request.request, UNFINALIZED)
+            return [Reply(client, refusal)]
+        if self._pending.unanswered and self._pending.free_requests(self._limits) < len(request.operations):
+            return [Reply(client, self._admission.overloaded(request.request))]
+        if not request.ticket:
+            request = replace(request, ticket=(self._clock.wall_ms << 64 | self._random.getrandbits(64)).to_bytes(16))
+        transaction = Transaction(request, due_ms, PATIENCE_MS + len(request.operations) // KEYS_PER_MS)
+        return self._procedures.run(self._serve(client, transaction))
+
+    async def _serve(self, client: bytes, transaction: Transaction) -> None:
+        size = size_of(transaction.request)
+        self._pending.unanswered += 1
+        self._pending.bytes_in_flight += size
+        response = await self._run(transaction)
+        if type(response) is Transacted and response.values:
+            response = self._admit_values(client, response)
+        self._procedures.effects.append(Reply(client, response, after=0))  # Each step has waited for its fsyncs.
+        if transaction.committed:
+            await self._resolver.complete(transaction.record_key, transaction.committed)
+        self._pending.unanswered -= 1
+        self._pending.bytes_in_flight -= size
+
+    async def _run(self, transaction: Transaction) -> ClientAnswer:
+        """Make attempts until one has a response."""
+        request = transaction.request
+        while self._step.now_ms < transaction.due_ms:
+            if refusal := self._bucket_refusal(transaction, request.known_layout) or self._locate(transaction):
+                return refusal
+            # A process that has resumed from a snapshot repeats its random numbers, but for other requests.
+            transaction.attempt_id = (self._random.getrandbits(128) ^ int.from_bytes(request.request)).to_bytes(16)
+            transaction.layout = self._placement.layout
+            began_ms = self._step.now_ms
+            response = await (self._attempt(transaction) if request.operations else self._look_up(transaction))
+            if response:
+                return response
+            self._counters["transactions.restarts"] += 1
+            if self._step.now_ms - began_ms >= transaction.patience_ms:
+                transaction.patience_ms = min(2 * transaction.patience_ms, PATIENCE_MS_MAX)
+        return Refused(request.request, CONTENDED, retry=True)
+
+    async def _attempt(self, transaction: Transaction) -> ClientAnswer | None:
+        """Hold the keys, and decide. Return the response, or None for a restart."""
+        request = transaction.request
+        self._counters["transactions.attempts"] += 1
+        steps = self._holds(transaction, request.operations)
+        if transaction.needs_probe:
+            probe = self._record_step(transaction, Release(transaction.attempt_id))  # It changes nothing.
+            steps.append(replace(probe, deadline_ms=min(probe.deadline_ms, transaction.patience_ms)))
+        responses = await self._procedures.ask(steps, (Held, HoldFailed, StepDone))
+        if errors := [each for each in responses if not isinstance(each, Held | HoldFailed | StepDone | None)]:
+            self._abort(transaction)
+            is_probe_late = transaction.needs_probe and type(responses[-1]) is OutcomeUnknown
+            return None if is_probe_late else _not_committed(errors[0])
+        if refusal := self._bucket_refusal(transaction, transaction.layout):
+            self._abort(transaction)
+            return refusal
+        held = responses[: len(request.operations)]
+        if HoldFailed in map(type, held):
+            self._abort(transaction)
+            return await self._fail(transaction, held)
+        return await (self._verify if request.is_locked_read else self._commit)(transaction, held)
+
+    async def _commit(self, transaction: Transaction, held: list[Held]) -> ClientAnswer | None:
+        request = transaction.request
+        results = tuple([(each.version, each.result) for each in held])
+        intents = [(each.bucket, each.key, hold.number) for each, hold in zip(request.operations, held, strict=True)]
+        outcome = records.Outcome(records.digest_of_operations(request), results, request.memo)
+        record = self._record(transaction, outcome, tuple(intents))
+        decided, is_final = await self._decide(transaction, record=record)
+        if type(decided) is Decided and decided.record and decided.record.attempt_id == transaction.attempt_id:
+            self._counters["transactions.commits"] += 1
+            transaction.committed = record
+        elif is_final:
+            self._abort(transaction)
+        return _response_to(decided, request)
+
+    async def _fail(self, transaction: Transaction, responses: list[Any]) -> ClientAnswer | None:
+        """Decide the first failure. Otherwise another copy or an earlier call could commit after it was reported."""
+        request = transaction.request
+        index = list(map(type, responses)).index(HoldFailed)
+        failure = Failure(index, responses[index].status, responses[index].version)
+        if request.is_locked_read:
+            return records.failure_response(failure, request)
+        if digest := records.digest_of_operations(request):
+            record = self._record(transaction, records.Outcome(digest, failure=failure))
+            decided, _ = await self._decide(transaction, record=record)
+        else:
+            decided, _ = await self._decide(transaction, failure=failure)
+        return _response_to(decided, request) if type(decided) is Decided else _not_committed(decided)
+
+    async def _decide(
+        self, transaction: Transaction, record: TransactionRecord | None = None, failure: Failure | None = None
+    ) -> tuple[Any, bool]:
+        """Propose an outcome. Return the response, and whether the attempt's fate is known."""
+        decide = Decide(transaction.attempt_id, transaction.request.issued_ms, record, failure)
+        unknown = None
+        for _ in range(DECIDES_MAX):
+            [response] = await self._procedures.ask([self._record_step(transaction, decide)])
+            if type(response) is Decided:
+                return response, True
+            if type(response) is not OutcomeUnknown:  # A refusal does not rule out that an earlier Decide is applied.
+                return unknown or response, unknown is None or type(response) is Stale
+            unknown = response
+            if self._step.now_ms >= transaction.due_ms:
+                break
+        return unknown, False
+
+    async def _verify(self, transaction: Transaction, held: list[Held]) -> ClientAnswer | None:
+        """Complete a locked read. If every intent is still there, they all existed at one moment."""
+        request = transaction.request
+        if not request.reserves:
+            checks = [KeyOperation(each.bucket, each.key, "check") for each in request.operations]
+            again = await self._procedures.ask(self._holds(transaction, checks), (Held,))
+            self._abort(transaction)
+            if [getattr(each, "number", 0) for each in again] != [each.number for each in held]:
+                return None
+        return Transacted(
+            request.request, values=tuple(each.value for each in held if each.value), ticket=request.ticket
+        )
+
+    async def _look_up(self, transaction: Transaction) -> ClientAnswer | None:
+        """Return the outcome that is stored under the idempotency key."""
+        request, fence = transaction.request, Decide(transaction.attempt_id, self._clock.wall_ms)
+        [decided] = await self._procedures.ask([self._record_step(transaction, fence)])
+        if type(decided) is not Decided:
+            return _not_committed(decided)
+        return records.response_from(decided.record, request) if decided.record else Absent(request.request, b"")
+
+    def _abort(self, transaction: Transaction) -> None:
+        """Discard the intents of an attempt that cannot commit. Waiters resolve any that remain."""
+        request, release = transaction.request, Release(transaction.attempt_id)
+        self._procedures.send(
+            [
+                KeyStep(request.request, "", STEP_DEADLINE_MS, each.bucket, each.key, release)
+                for each in request.operations
+            ]
+        )
+
+    def _holds(self, transaction: Transaction, operations: Sequence[KeyOperation]) -> list[KeyStep]:
+        request, left_ms = transaction.request, self._left_ms(transaction)
+        issued_ms = self._clock.wall_ms if request.is_locked_read else request.issued_ms
+        shared = transaction.attempt_id, transaction.record_key, issued_ms, request.ticket, transaction.patience_ms
+        return [
+            KeyStep(
+                request.request, "", left_ms, each.bucket, each.key, Hold(*shared, each, request.reserves),
+                transaction.layout,
+            )
+            for each in operations
+        ]  # fmt: skip
+
+    def _record_step(self, transaction: Transaction, step: TransactionStep) -> KeyStep:
+        left_ms = self._left_ms(transaction)
+        return KeyStep(transaction.request.request, "", left_ms, RECORDS_BUCKET, transaction.record_key, step)
+
+    def _left_ms(self, transaction: Transaction) -> int:
+        return max(1, transaction.due_ms - self._step.now_ms)
+
+    def _record(
+        self, transaction: Transaction, outcome: records.Outcome, intents: tuple[tuple[str, bytes, int], ...] = ()
+    ) -> TransactionRecord:
+        """Return a record, which is kept for at least as long as a delayed copy of any request could commit."""
+        request = transaction.request
+        retention_ms = max(request.retention_ms if request.idempotency_key else 0, self._limits.receipt_ms)
+        return TransactionRecord(
+            transaction.attempt_id, request.request, request.issued_ms, self._placement.layout, retention_ms,
+            msgpack.encode(outcome), intents,
+        )  # fmt: skip
+
+    def _bucket_refusal(self, transaction: Transaction, known_layout: int) -> ClientAnswer | None:
+        """Return a refusal unless every bucket is linearizable, and has been active since that layout."""
+        request = transaction.request
+        for name in dict.fromkeys([each.bucket for each in request.operations]):
+            step = KeyStep(request.request, "", 0, name, b"", Release(b""), known_layout)
+            if refusal := bucket_refusal(step, self._buckets.kind_of(name), self._buckets):
+                self._counters["requests.refused"] += 1
+                return refusal
+        return None
+
+    def _locate(self, transaction: Transaction) -> QuorumNotMet | None:
+        """Choose the record's key. Return a failure if a needed partition is known to lack a majority."""
+        request, placement = transaction.request, self._placement
+        count, grouped = placement.partitions, placement.grouped
+        partitions = [partition_of(each.bucket.encode(), each.key, count, grouped) for each in request.operations]
+        if request.idempotency_key:
+            transaction.record_key = records.idempotent_record_key(request, self._buckets)
+        else:
+            transaction.record_key = records.request_record_key(request, partitions[0], count)
+        of_keys = {frozenset(owners) for owners in set(map(placement.readers.__getitem__, partitions))}
+        of_record = placement.readers[partition_of(RECORDS_BUCKET.encode(), transaction.record_key, count)]
+        transaction.needs_probe = frozenset(of_record) not in of_keys
+        if not (placement.down or self._peer_timeouts.lost):
+            return None
+        reachable = placement.members.keys() - placement.down - self._peer_timeouts.lost
+        for owners in (of_record, *sorted(map(sorted, of_keys))):
+            if not is_majority(reachable, owners):
+                reason = placement.describe_missing(owners, self._peer_timeouts.lost)
+                return QuorumNotMet(request.request, majority_of(owners), len(reachable.intersection(owners)), reason)
+        return None
+
+    def _admit_values(self, client: bytes, response: Transacted) -> ClientAnswer:
+        size = value_bytes_in(each for each in response.values if type(each) is Found)
+        if size > (bytes_max := self._limits.in_flight_bytes_max // 2):
+            return Refused.invalid(response.request, f"the values have {size} bytes: read at most {bytes_max} at once")
+        return response if self._admission.reserve(client, size) else self._admission.overloaded(response.request)
+
+
+def _response_to(decided: Any, request: Transact) -> ClientAnswer | None:
+    """Return the client's response, given that to a Decide, or None if the attempt was fenced."""
+    if type(decided) is not Decided:
+        return decided  # type: ignore[no-any-return]
+    if decided.verdict == "recorded" and decided.record:
+        return records.response_from(decided.record, request)
+    if decided.failure:
+        return records.failure_response(decided.failure, request)
+    return OutcomeUnknown(request.request, 1, 0, FORGOTTEN) if decided.verdict == "unknown" else None
+
+
+def _not_committed(error: Any) -> ClientAnswer | None:
+    """Return the client's response to a step's error if no commit was proposed, or None for a restart."""
+    if type(error) is OutcomeUnknown:
+        return QuorumNotMet(error.request, error.needed, error.got, error.reason)
+    return None if type(error) is HoldCancelled else error

@@ -1,0 +1,79 @@
+"""Runs the *procedures* of transactions: coroutines that send steps to proposers, and wait for the responses.
+
+As in a task (`tasks/task.py`), other events may run at every `await`. A procedure needs no timer, because every step
+gets a response by its deadline.
+"""
+
+from collections.abc import Callable, Coroutine, Generator, Sequence
+from contextlib import suppress
+from functools import partial
+from types import coroutine
+from typing import Any
+
+from msgspec import Struct
+
+from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.dispatch import Route
+from zdynamo.core.events import Effect
+from zdynamo.protocol.peer import DataAnswer
+from zdynamo.protocol.steps import STEP_RESPONSES, KeyStep
+
+Procedure = Coroutine["Round", None, None]
+
+
+class Round(Struct):
+    """The steps that a procedure waits for."""
+
+    responses: list[Any]
+    missing: int
+    expected: tuple[type, ...]  # Any other response ends the wait.
+    procedure: Procedure | None = None  # Set once it is suspended.
+
+
+class Procedures(Service):
+    """Resumes procedures, and collects their effects."""
+
+    def __init__(self, context: NodeContext, route: Route) -> None:
+        super().__init__(context)
+        self._route = route
+        self._continuations = context.continuations
+        self.effects: list[Effect] = []  # Of the running procedure.
+
+    def run(self, procedure: Procedure) -> list[Effect]:
+        """Run a procedure until it waits or ends, and return its effects."""
+        outer = self.effects  # The steps of one procedure can complete the round of another.
+        effects = self.effects = []
+        with suppress(StopIteration):
+            procedure.send(None).procedure = procedure
+        self.effects = outer
+        return effects
+
+    async def ask(self, steps: Sequence[KeyStep], expected: tuple[type, ...] = (object,)) -> list[Any]:
+        """Send steps once, and return their responses. After an unexpected one, those still missing are None."""
+        round = Round([None] * len(steps), len(steps), expected)
+        self.send(steps, partial(self._on_response, round))
+        if round.missing:
+            await _suspend(round)
+        return round.responses
+
+    def send(self, steps: Sequence[KeyStep], receive: Callable[[int, Any], list[Effect]] = lambda *_: []) -> None:
+        """Send steps to their proposers. `receive` gets the index and the response of each."""
+        for index, step in enumerate(steps):
+            self.effects += self._route(partial(receive, index), step, self._step.now_ms + step.deadline_ms)
+
+    def _on_response(self, round: Round, index: int, response: DataAnswer) -> list[Effect]:
+        if not round.missing:
+            return []
+        round.responses[index] = response
+        round.missing = round.missing - 1 if isinstance(response, round.expected) else 0
+        if round.missing or round.procedure is None:
+            return []
+        if type(response) in STEP_RESPONSES:
+            return self.run(round.procedure)
+        self._continuations.add(partial(self.run, round.procedure))  # A proposer may be amid failing its commands.
+        return []
+
+
+@coroutine
+def _suspend(round: Round) -> Generator[Round, None, None]:
+    yield round
