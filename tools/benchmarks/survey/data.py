@@ -10,6 +10,7 @@ from benchmarks.survey.store import PREFIX, VALUE, Bucket, Call, Store, Values, 
 
 LIVE_KEYS = 20  # In a bucket of deleted keys.
 INCREMENTS = 20  # Per thread.
+PAYMENTS = 5  # Per client.
 EARLIER_INCREMENTS = 600
 STORED_BYTES_MAX = 1_000_000  # Roughly, for a round of gets. More would cause compactions.
 
@@ -54,6 +55,36 @@ def increment(store: Store[Bucket], threads: int) -> Iterator[Call]:
     expected = [EARLIER_INCREMENTS + 1 + each for each in range(INCREMENTS * threads)]
     with ThreadPoolExecutor(threads) as pool:
         yield lambda _: expect(sorted(pool.map(bucket.increment, [key] * len(expected))), expected)
+
+
+def put_atomically(store: Store[Bucket], size: int) -> Iterator[Call]:
+    bucket = store.bucket("lin")
+    prefix = unused_name()
+    yield lambda index: bucket.put_atomically(names(size, b"%b%d-" % (prefix, index)))
+    expect(bucket.get_many(names(size, prefix + b"1-")), [VALUE] * size)
+
+
+def get_atomically(store: Store[Bucket], size: int) -> Iterator[Call]:
+    bucket = store.filled("lin", size)
+    keys = names(size)
+    yield lambda _: expect(bucket.get_atomically(keys), [VALUE] * size)
+
+
+def pay_one_account(store: Store[Bucket], clients: int, *, reads: bool) -> Iterator[Call]:
+    bucket = store.bucket("lin")
+    target, *sources = names(1 + clients, unused_name())
+    bucket.put(target, b"0")
+    for source in sources:
+        bucket.put(source, b"%d" % PAYMENTS)
+
+    def pay_all(client: Bucket, source: bytes) -> None:
+        for _ in range(PAYMENTS):
+            (client.pay_after_reading if reads else client.pay)(source, target)
+
+    payers = [store.client(number) for number in range(clients)]
+    with ThreadPoolExecutor(clients) as pool:
+        yield lambda _: expect(len(list(pool.map(pay_all, payers, sources))), clients)
+    expect(bucket.get_many([target, *sources]), [b"%d" % (PAYMENTS * clients), *[b"0"] * clients])
 
 
 def list_keys(kind: str, store: Store[Bucket], size: int) -> Iterator[Call]:

@@ -76,6 +76,32 @@ class EtcdBucket:
                 return total
             [seen] = response.responses[0].response_range.kvs
 
+    def put_atomically(self, keys: Sequence[bytes]) -> None:
+        expect(len(keys) <= TRANSACTION_OPERATIONS_MAX, True)
+        self.put_many(keys)
+
+    def get_atomically(self, keys: Sequence[bytes]) -> list[object]:
+        expect(len(keys) <= TRANSACTION_OPERATIONS_MAX, True)
+        return self.get_many(keys)
+
+    def pay_after_reading(self, source: bytes, target: bytes) -> None:
+        """As in `increment`, a failed transaction returns the current values."""
+        gets = [rpc.RequestOp(request_range=rpc.RangeRequest(key=self.name + key)) for key in (source, target)]
+        responses = self._batch(gets)
+        while True:
+            seen = [response.response_range.kvs[0] for response in responses]
+            compare = [rpc.Compare(key=kv.key, target=rpc.Compare.MOD, mod_revision=kv.mod_revision) for kv in seen]
+            puts = [
+                rpc.RequestOp(request_put=rpc.PutRequest(key=kv.key, value=b"%d" % (int(kv.value) + change)))
+                for kv, change in zip(seen, (-1, 1), strict=True)
+            ]
+            response = self._kv.Txn(rpc.TxnRequest(compare=compare, success=puts, failure=gets))
+            if response.succeeded:
+                return
+            responses = response.responses
+
+    pay = pay_after_reading  # etcd has no increment.
+
     def count_up(self, key: bytes, total: int) -> None:
         self.put(key, b"%d" % total)
 

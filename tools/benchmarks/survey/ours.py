@@ -10,6 +10,7 @@ from typing import Any
 
 from harness.cluster import READY_SECONDS, KillableCluster, run_folder, run_zdynamo
 
+import zdynamo
 from benchmarks.survey.redis_commands import Databases
 from benchmarks.survey.store import TIMEOUT_SECONDS, VALUE, Lock, Store, Values, expect, fetch, names, unused_name
 from benchmarks.systems.system import SystemFailed
@@ -68,6 +69,23 @@ class OurBucket:
 
     def increment(self, key: bytes) -> int:
         return self.db.increment(key)
+
+    def put_atomically(self, keys: Sequence[bytes]) -> None:
+        self.db.transact([zdynamo.Put(key, VALUE) for key in keys])
+
+    def get_atomically(self, keys: Sequence[bytes]) -> list[object]:
+        return [found and found.value for found in self.db.get_many(keys, atomic=True).values()]
+
+    def pay(self, source: bytes, target: bytes) -> None:
+        self.db.transact([zdynamo.Increment(source, -1, minimum=0), zdynamo.Increment(target)])
+
+    def pay_after_reading(self, source: bytes, target: bytes) -> None:
+        def transfer(tx: "zdynamo.Transaction") -> None:
+            found = tx.get_many([source, target])
+            tx.put(source, b"%d" % (int(found[source].value) - 1))
+            tx.put(target, b"%d" % (int(found[target].value) + 1))
+
+        self.db.run_transaction(transfer)
 
     def count_up(self, key: bytes, total: int) -> None:
         for future in [self.db.submit_increment(key) for _ in range(total)]:  # The key keeps a receipt for each.
