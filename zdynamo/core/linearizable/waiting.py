@@ -107,6 +107,8 @@ class Waiting(Service):
             queue = self.queues[key] = WaitQueue(key, intent, self._step.now_ms + left_ms)
             self._pending.add(queue, self)
         queue.commands += commands
+        for command in commands:
+            command.has_waited = True
         has_older = any(type(each.step) is Hold and each.step.ticket < intent.ticket for each in commands)
         if not queue.is_resolving and (has_older or queue.resolve_at_ms <= self._step.now_ms):
             self._resolve(queue)
