@@ -13,7 +13,19 @@ from random import Random
 import pytest
 from support.deadlines import SETUP_MS
 
-from zdynamo import AsyncClient, AsyncLock, AsyncWatch, Client, Lock, Watch, errors
+from zdynamo import (
+    AsyncClient,
+    AsyncLock,
+    AsyncTransaction,
+    AsyncWatch,
+    Check,
+    Client,
+    Increment,
+    Lock,
+    Put,
+    Watch,
+    errors,
+)
 from zdynamo.testkit import Shape
 from zdynamo.testkit.cluster import InProcessCluster
 
@@ -59,6 +71,12 @@ VALID = {
     "minimum": -(2**62), "maximum": 2**62, "data": "text", "add": ["a", 1, b"b"], "remove": ("z",),
     "fields": {"a": 1.5}, "consistency": "eventual", "conflict": "lww", "name": "created", "exist_ok": True,
     "force": True, "address": "inproc://a-client", "owner": "ann", "keys_max": 1000, "known": {"g/k": "0"},
+    "retention_ms": timedelta(hours=1),
+    "operations": [
+        Put(*subclassed(("put", "text")), ttl_ms=subclassed(600_000), bucket=subclassed("exact")),
+        Increment(*subclassed(("sum", 1, 0))),
+        Check(subclassed("absent"), version=subclassed(0)),
+    ],
 }  # fmt: skip
 BUCKETS = {
     "grouped": {"grouped": True},
@@ -69,6 +87,7 @@ VALID_BY_METHOD = {  # None omits a parameter that excludes another.
     "compare_and_set": {"bucket": "exact", "key": "expired", "ttl_ms": None, "expires_ms": 1},
     **{name: {"bucket": "exact", "key": name} for name in ("compare_and_delete", "increment", "append", "lock")},
     "lock_holder": {"bucket": "exact"},
+    **{name: {"bucket": "exact", "idempotency_key": name} for name in ("transact", "run_transaction")},
     "counter_add": {"bucket": "counter"},
     "set_update": {"bucket": "set"},
     "map_update": {"bucket": "map"},
@@ -76,7 +95,7 @@ VALID_BY_METHOD = {  # None omits a parameter that excludes another.
     "watch": {"key": None},
 }
 EXCLUDES = {"first": "prefix", "key": "prefix", "ttl_ms": "expires_ms", "keep_ttl": "ttl_ms"}
-METHODS = [name for name in dir(Client) if not name.startswith("_") and name != "close" and "transact" not in name]
+METHODS = [name for name in dir(Client) if not name.startswith("_") and name != "close"]
 BUCKET_CHANGES = ("create_bucket", "set_bucket", "drop_bucket")  # Each takes a round of consensus on the layout.
 CLEAR_ERRORS = (TypeError, ValueError, errors.ZdynamoError)
 
@@ -118,8 +137,21 @@ def parameters_of(method):
     return list(inspect.signature(getattr(Client, method)).parameters)[1:]
 
 
+def copy_key(tx):
+    """Copy a key in a transaction of either client."""
+
+    async def copy_later():
+        tx.put(subclassed("copy"), subclassed([(await tx.get(subclassed("sum"))).value]))
+
+    if isinstance(tx, AsyncTransaction):
+        return copy_later()
+    return tx.put(subclassed("copy"), subclassed([tx.get(subclassed("sum")).value]))
+
+
 def valid_arguments(method):
     valid = VALID | VALID_BY_METHOD.get(method.removeprefix("submit_"), {})
+    if method == "run_transaction":
+        valid["function"] = copy_key
     return {name: valid[name] for name in parameters_of(method) if valid.get(name) is not None}
 
 

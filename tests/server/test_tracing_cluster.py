@@ -9,7 +9,7 @@ from opentelemetry import trace
 from support.clusters import RawClient, delete, eventually, get, put, raw_client, running
 from support.spans import Recorder, context, span_attribute
 
-from zdynamo import AsyncClient, Client
+from zdynamo import AsyncClient, Client, Delete
 from zdynamo.errors import Unreachable
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import Done, Found
@@ -106,6 +106,21 @@ def test_a_batch_is_one_trace(recorder: Recorder) -> None:
 
         below = ("zdynamo.put", [STORE, STORE])
         eventually(lambda: recorder.trees() == [("zdynamo.client.many", [below, below])])
+
+
+@pytest.mark.slow
+def test_a_transaction_has_a_span_without_its_keys(recorder: Recorder) -> None:
+    with cluster_of(recorder) as cluster, client_of(cluster, recorder) as client:
+        client.create_bucket("bank", consistency="linearizable")
+
+        client.transact([Delete("alice"), Delete("bob")], bucket="bank")
+
+        [span] = recorder.named("zdynamo.client.transact")
+        assert dict(span.attributes or {}) == {
+            "zdynamo.bucket": "bank",
+            "zdynamo.requests": 2,
+            "zdynamo.outcome": "done",
+        }
 
 
 @pytest.mark.slow

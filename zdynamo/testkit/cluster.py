@@ -183,7 +183,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         """Apply the `nth` successful write from now, but make its call raise `OutcomeUnknown` immediately.
 
         The writes of all clients count, or with `bucket` only those to that bucket. Each key of a batch counts as one
-        write. Failed conditions and lock renewals do not count.
+        write, and so does a whole transaction. Failed conditions and lock renewals do not count.
 
         Returns:
             An event that is set once the response has been lost.

@@ -49,7 +49,7 @@ def transact(
     """Apply several operations atomically: all take effect at one moment, or none does.
 
     The keys can be in any linearizable buckets. A transaction has up to 1,000 different keys, and 4 MiB of keys and
-    values. It waits for other transactions on its keys, so it never fails because of a conflict.
+    values. If other transactions hold its keys, it waits for them, until the deadline.
 
     Args:
         operations: Instances of `Put`, `Delete`, `Increment`, `Append`, `Expire` and `Check`.

@@ -140,12 +140,12 @@ class Runs:
             if (yield from self.confirm(error)):
                 raise
             return
+        yield from self._release(used=run.reads.keys() | run.writes.keys())
         response = yield from self._send(run.operations(run.writes), memo=memo)
         if type(response) is TransactionFailed:
             self._ticket = self._ticket or response.ticket
         elif not self._accept_replay(response):
             self._finish(result)
-        yield from self._release(used=run.reads.keys() | run.writes.keys())
 
     def confirm(self, error: Exception) -> StepsTo[bool]:
         """End a run whose function has raised an exception. Return True if the caller should receive it."""
@@ -174,7 +174,7 @@ class Runs:
         return all(map(is_unchanged, reads.values(), (yield from self._calls.get(list(reads)))))
 
     def _release(self, used: Collection[Key]) -> StepsTo[None]:
-        """End the reservations that no request has replaced. If that fails, they lapse."""
+        """End the reservations that no other request replaces. If that fails, they lapse."""
         unused = [KeyOperation(*key, "check") for key in self._run.fetched if key not in used]
         if unused and self._run.ticket:
             with suppress(errors.RequestError):
