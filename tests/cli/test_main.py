@@ -28,6 +28,7 @@ COMMANDS = (
     "import",
     "increment",
     "append",
+    "transact",
     "lock",
     "explain",
     "members",

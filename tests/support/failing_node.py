@@ -17,6 +17,7 @@ from zdynamo.protocol.client import (
     WriteRequest,
 )
 from zdynamo.protocol.cluster import Bucket, ClusterBucket
+from zdynamo.protocol.transactions import Transact
 
 
 def unknown(request: ClientRequest) -> ClientAnswer:
@@ -37,7 +38,7 @@ def failing_node(on_write: Script) -> Iterator[str]:
     cluster = ScriptedCluster()
 
     def script(request: ClientRequest) -> ClientAnswer | bytes | None:
-        if isinstance(request, WriteRequest | ChangeBucket):
+        if isinstance(request, WriteRequest | ChangeBucket | Transact):
             return on_write(request)
         answer = cluster.answer(request)
         if not isinstance(answer, Topology):

@@ -28,6 +28,7 @@ from zdynamo.gateways.http.routes import (
     locks,
     monitoring,
     simple,
+    transactions,
     watch,
 )
 from zdynamo.gateways.shared.log import ProcessLog
@@ -40,7 +41,7 @@ from zdynamo.server.otel.setup import open_export
 FINISH_S = 1.0  # At shutdown, requests in progress get this long to finish.
 STALLED_S = 5.0  # Replaces READING_S while more than half of the memory for responses is in use.
 
-GROUPS = (simple, keys, listing, watch, bulk, atomic, locks, buckets, monitoring, events)
+GROUPS = (simple, keys, listing, watch, bulk, atomic, transactions, locks, buckets, monitoring, events)
 OPERATIONS: tuple[Operation, ...] = tuple(each for group in GROUPS for each in group.OPERATIONS)
 
 

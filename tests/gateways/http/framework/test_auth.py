@@ -29,6 +29,7 @@ QUERIES = {
 BODIES = {
     "/kvstore": {"Key": "a", "Value": 1},
     "/v1/buckets/{bucket}/keys": {"operations": [{"op": "get", "key": "a"}]},
+    "/v1/buckets/{bucket}/transactions": {"operations": [{"op": "get", "key": "a"}]},
 }
 
 

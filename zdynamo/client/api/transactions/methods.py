@@ -80,7 +80,7 @@ def transact(
             idempotency_key="order-17",
         )
     """
-    calls = _calls_of(self, bucket, deadline_ms)
+    calls = calls_of(self, bucket, deadline_ms)
     key, kept_ms = _check_idempotency(idempotency_key, retention_ms)
     given = _list_of("operations", operations)
     if not given:
@@ -102,14 +102,14 @@ def runs_of(
     deadline_ms: Duration | None,
 ) -> Runs:
     """Validate the arguments of `run_transaction`, and start its deadline."""
-    return Runs(_calls_of(client, bucket, deadline_ms), *_check_idempotency(idempotency_key, retention_ms))
+    return Runs(calls_of(client, bucket, deadline_ms), *_check_idempotency(idempotency_key, retention_ms))
 
 
 def get_atomically(
     client: BaseClient, keys: Iterable[A], bucket: str | None, deadline_ms: Duration | None
 ) -> StepsTo[dict[A, Value]]:
     """Return the values that the keys had at one moment."""
-    calls = _calls_of(client, bucket, deadline_ms)
+    calls = calls_of(client, bucket, deadline_ms)
     located = locate_keys(client, keys, bucket)
     unique = list(dict.fromkeys(key for key, _ in located.values()))
     states = dict(zip(unique, (yield from calls.read_atomically(unique)), strict=True))
@@ -158,7 +158,7 @@ def _unmet(failure: TransactionFailed, operation: KeyOperation) -> str:
     return "the key has no value whose TTL could be kept"
 
 
-def _calls_of(client: BaseClient, bucket: str | None, deadline_ms: Duration | None) -> TransactionCalls:
+def calls_of(client: BaseClient, bucket: str | None, deadline_ms: Duration | None) -> TransactionCalls:
     return TransactionCalls(
         check_bucket(client._bucket_or_default(bucket)),
         deadline_ms=client._within_ms(deadline_ms),

@@ -52,6 +52,9 @@ class ErrorDetails(Struct):
     retry_after_ms: int | UnsetType = UNSET
     context: str | UnsetType = UNSET
     version: int | UnsetType = UNSET
+    index: int | UnsetType = UNSET
+    bucket: str | UnsetType = UNSET
+    key: str | UnsetType = UNSET
 
 
 class ErrorAnswer(Struct):

@@ -123,7 +123,7 @@ async def bulk(request: Request) -> Response:
     # Writes finish before the response starts, so that they do not depend on how fast the client reads.
     writes = {each.key: sent for each, sent in zip(operations, requests, strict=True) if each.op != "get"}
     written = await _write(request, writes)
-    reads = _read_in_batches(request, [each for each in requests if isinstance(each, Get)])
+    reads = read_in_batches(request, [each for each in requests if isinstance(each, Get)])
     failures = list(filter(_has_failed, written.values()))
     status = partial(_status_of, failures, has_written=any(each.error is UNSET for each in written.values()))
     refusal = request.stream_refusal
@@ -185,7 +185,7 @@ async def _encode_answers(
         yield b'],"warning":%s}\n' % msgspec.json.encode(warning) if warning else b"]}\n"
 
 
-async def _read_in_batches(request: Request, gets: list[ClientRequest]) -> AsyncGenerator[Outcome | Problem, None]:
+async def read_in_batches(request: Request, gets: list[ClientRequest]) -> AsyncGenerator[Outcome | Problem, None]:
     """Yield the outcome of each get, with one batch in memory at a time.
 
     Only batches with a failure use up the timeout: a large read may take long, but an outage is reported in time.
