@@ -106,6 +106,7 @@ class Owners:
     def send(self, name, request):
         """Deliver a request, and return it. An owner must propose a second attempt itself."""
         self.responses.pop(request.request, None)
+        self.last_reply = None
         if getattr(request, "attempt", 1) == 2 and self.nodes[name].placement.readers[0][0] != name:
             self.propose(name, request)
         else:
@@ -221,6 +222,7 @@ class Owners:
                 self.to_router.append((name, effect.message))
             elif type(effect) is Reply:
                 self.responses[effect.answer.request] = effect.answer
+                self.last_reply = effect
             elif type(effect) is Send and type(effect.message) is not Hello:
                 message = effect.message
                 if type(message) is Forwarded and message.request < 2**20:  # The response to `propose`.

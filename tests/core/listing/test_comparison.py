@@ -52,6 +52,16 @@ def test_a_voter_that_differs_outside_the_selection_sends_no_summaries():
     assert (response.differing, response.summaries, owners.response(request).keys) == ([], {}, (b"k",))
 
 
+def test_a_page_is_not_the_last_if_a_voter_has_the_same_records_and_then_more():
+    owners = with_value()
+    owners.run(owners.put("a", b"v", b"later"), "ab")
+
+    request = begin(owners, "c", limit=1)
+    owners.flow("bc", EXCHANGE)
+
+    assert (owners.response(request).keys, owners.response(request).more) == ((b"k",), True)
+
+
 def test_two_unfinished_trees_do_not_count_as_equal():
     owners = with_value()
     owners.run(owners.put("a", b"v", b"new"), "ac")

@@ -47,6 +47,13 @@ def test_no_key_is_decided_without_a_majority():
     assert values(with_values(b"x"), "a", b"x", b"never") == [None, None]
 
 
+def test_the_response_waits_for_the_fsync_of_the_local_registers():
+    owners = with_values(b"x")
+
+    assert values(owners, "ab", b"x") == [b"X"]
+    assert owners.last_reply.after >= owners.stores["a"].syncs.requested > 0
+
+
 def test_only_the_keys_in_which_a_voter_differs_are_undecided():
     owners = with_values(b"x", b"y")
     owners.run(owners.put("a", b"uncommitted", b"y"), "a")

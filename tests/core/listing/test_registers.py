@@ -352,6 +352,19 @@ def test_a_range_does_not_read_the_registers_for_which_a_majority_vouches():
     assert [found.siblings[0].value for found in owners.response(request).values] == [b"v"]
 
 
+def test_a_range_does_not_return_the_outdated_value_of_its_coordinator():
+    owners = Owners()
+    owners.layout = replace(owners.layout, buckets=(replace(owners.layout.buckets[0], grouped=True),))
+    owners.adopt("abc")
+    owners.run(owners.put("a", b"old", b"u/1"), "abc")
+    owners.run(owners.put("a", b"new", b"u/1"), "ab")
+
+    request = owners.send("c", ListKeys(owners.next_id(), "", 5_000, BUCKET, GROUP, b"u/", with_values=True))
+    owners.flow("ac", LISTING)
+
+    assert [found.siblings[0].value for found in owners.response(request).values] == [b"new"]
+
+
 def test_a_listing_fails_if_the_read_of_a_key_has_an_unknown_outcome():
     owners = Owners("abc", "abcd")
     owners.run(owners.put("a", b"v"), "ab")

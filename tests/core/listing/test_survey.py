@@ -59,14 +59,20 @@ def test_a_survey_ends_before_the_partition_that_exceeds_its_limit():
     assert [omitted_partitions(db, limit=limit) for limit in (0, 40, 39)] == [set(), set(), {PARTITIONS - 1}]
 
 
-def test_a_partition_whose_owners_differ_is_listed_separately():
+@pytest.mark.parametrize(("is_overwrite", "has_trees"), [(False, True), (True, True), (False, False)])
+def test_a_partition_whose_owners_differ_is_listed_separately(is_overwrite, has_trees):
     cluster = simulate(partitions=PARTITIONS, without=["hinted_handoff", "anti_entropy"])
+    if is_overwrite:
+        cluster.client(via="b").put("missed", 0)
+        cluster.run(500)
     cluster.kill("a")
     cluster.client(via="b").put("missed", 1)
     cluster.run(6_000)
     cluster.start("a")
     cluster.wait_until_ready()
     db = cluster.client(via="a")
+    for name in () if has_trees else cluster.names:
+        cluster.simulation.nodes[name].node.replica.partitions[cluster.partition("missed")].tree.clear()
 
     assert omitted_partitions(db) == {cluster.partition("missed")}
     assert list(db.keys()) == [b"missed"]

@@ -64,7 +64,7 @@ def surveyed_pages(survey: SurveyKeys, outcome: object) -> dict[int, KeysListed]
     if not isinstance(outcome, KeysSurveyed):
         return {}
     listed = dict(outcome.partitions)
-    pages = dict.fromkeys(filter(listed.__contains__, survey.partitions or listed), EMPTY_PAGE)
+    pages = dict.fromkeys(filter(listed.__contains__, survey.partitions), EMPTY_PAGE)
     return pages | {each: KeysListed(outcome.request, listed[each], b"", False) for each in filter(listed.get, pages)}
 
 

@@ -2,8 +2,8 @@
 
 The conditions are those of `comparison.py` and `registers.py`, but every owner reads all records and sends its list.
 
-When level 6 ends, delete this module, `SurveyReplica`, `ReplicaSurveyed`, and the uses of `ReplicaListed.tombstones`.
-Then merge `owner_lists.py` into `quorum.py`.
+When level 6 ends, delete this module, `SurveyReplica`, `ReplicaSurveyed`, `QuorumListings.is_quorum`, and the uses of
+`ReplicaListed.tombstones`. Then merge `owner_lists.py` into `quorum.py`.
 """
 
 from collections.abc import Callable, Iterable

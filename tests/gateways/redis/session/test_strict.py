@@ -92,7 +92,9 @@ def test_a_block_runs_scripts_on_several_keys_only_if_they_cannot_write(client):
 
 
 @pytest.mark.parametrize("at_read", [1, 2, 3, 4])
-@pytest.mark.parametrize("commands", ["MGET a b c", "MULTI; GET a; GET b; GET c; EXEC", "SET k 1; GET a; GET b; GET c"])
+@pytest.mark.parametrize(
+    "commands", ["MGET a b c", "MGET a b c a b c", "MULTI; GET a; GET b; GET c; EXEC", "SET k 1; GET a; GET b; GET c"]
+)
 @in_event_loop
 async def test_a_read_of_several_keys_returns_a_state_that_existed(relay, db, commands, at_read):
     def write_all(key, number):
@@ -103,7 +105,8 @@ async def test_a_read_of_several_keys_returns_a_state_that_existed(relay, db, co
 
     replies = await send(relay, *commands.split("; "))
 
-    assert (replies[1:] if commands.startswith("SET") else replies[-1]) == [b"1"] * 3
+    values = replies[1:] if commands.startswith("SET") else replies[-1]
+    assert values == [b"1"] * 3 * commands.count(" a")
 
 
 @pytest.mark.parametrize("ttl_ms", [None, 1], ids=["deleted", "expired"])
