@@ -53,3 +53,12 @@ def test_the_tracked_size_includes_the_growth_of_the_header(count):
     draft.splice(0, 0, [b"b"])
 
     assert draft.size_bytes == len(stored_form(Entry(draft.freeze()))[1])
+
+
+def test_a_sorted_set_keeps_its_size_from_one_batch_to_the_next():
+    state = None
+
+    for command in ("ZADD k 1 a 2 b", "ZADD k 3 longer", "ZREM k a"):
+        state, _ = apply_all(state, operations(command), 1_000)
+
+        assert state.value.size_bytes == len(stored_form(state)[1])

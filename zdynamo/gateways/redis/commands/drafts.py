@@ -34,6 +34,11 @@ class SortedSet(tuple[Pair, ...]):
     def scores(self) -> dict[bytes, float]:
         return dict(self)
 
+    @cached_property
+    def size_bytes(self) -> int:
+        """The size of the stored form. A draft passes it on, like `scores`, because encoding the pairs is slow."""
+        return len(_encode(self))
+
     @classmethod
     def from_scores(cls, scores: Mapping[bytes, float]) -> "SortedSet":
         return cls(sorted(scores.items(), key=_by_score))
@@ -171,9 +176,14 @@ class SortedSetDraft(Draft[list[Pair]]):
     def scores(self) -> dict[bytes, float]:
         return self.elements.scores if isinstance(self.elements, SortedSet) else dict(self.elements)
 
+    @cached_property
+    def size_bytes(self) -> int:
+        return self.elements.size_bytes if isinstance(self.elements, SortedSet) else len(_encode(self.elements))
+
     def freeze(self) -> Collection:
         frozen = SortedSet(self.visit_all())
         frozen.scores = self.scores
+        frozen.size_bytes = self.size_bytes
         self._is_shared = True
         return frozen
 
