@@ -308,7 +308,7 @@ async def test_the_commands_behind_a_failed_write_do_not_run(relay):
 @pytest.mark.parametrize("is_pipeline", [False, True])
 @in_event_loop
 async def test_many_keys_are_read_in_chunks_and_again_if_one_changes_meanwhile(relay, db, is_pipeline):
-    keys = [f"many{number}" for number in range(40)]
+    keys = [f"many{number}" for number in range(70)]
     db.put_many(dict.fromkeys(keys, b"old"), bucket=BUCKET)
 
     def change_after_first_chunk(request):
@@ -326,5 +326,5 @@ async def test_many_keys_are_read_in_chunks_and_again_if_one_changes_meanwhile(r
         peer.send(*([f"GET {key}" for key in keys] if is_pipeline else ["MGET " + " ".join(keys)]))
         replies = await peer.replies()
 
-    assert (replies if is_pipeline else replies[0]) == 38 * [b"old"] + 2 * [b"new"]
+    assert (replies if is_pipeline else replies[0]) == 68 * [b"old"] + 2 * [b"new"]
     assert sum(isinstance(each, Get) for each in relay.received) < 10

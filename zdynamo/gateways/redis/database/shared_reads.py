@@ -1,10 +1,11 @@
-"""Sends the reads of one command as a batch, which costs the nodes much less than a request per key."""
+"""Sends the reads of a command with many keys as a batch, which costs much less than a request per key."""
 
 import asyncio
 from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from zdynamo.client.engine.direct_reads import LINEARIZABLE_IN_FLIGHT_MAX
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
 from zdynamo.gateways.redis.commands import Operation, apply
@@ -52,7 +53,12 @@ class SharedReads:
         return future
 
     def _send(self) -> None:
-        self._context.client.send_many(self._requests, self._context.timeout_ms, partial(_deliver, self._callbacks))
+        client, timeout_ms = self._context.client, self._context.timeout_ms
+        if len(self._requests) > LINEARIZABLE_IN_FLIGHT_MAX:
+            client.send_many(self._requests, timeout_ms, partial(_deliver, self._callbacks))
+        else:  # These can be direct reads, which need no round between the nodes.
+            for request, callback in zip(self._requests, self._callbacks, strict=True):
+                client.send(request, timeout_ms, callback)
         self._requests = []
         self._callbacks = []
 
