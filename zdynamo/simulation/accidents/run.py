@@ -3,7 +3,8 @@
 Clients write and delete, tombstones are reaped, and nodes join meanwhile. Until an operator accepts the loss, a strict
 read must be right or fail. Every write that is still on a disk must be readable afterwards. Then one stale disk
 returns to the recovered cluster, and must revive no deleted key.
-Finally, a node with an old layout misplaces the keys of a grouped bucket, and must move them.
+A node with an old layout misplaces the keys of a grouped bucket, and must move them. Finally, half of the runs revert
+several nodes to snapshots, after which a strict read must again be right or fail.
 """
 
 from collections.abc import Collection, Container, Iterator, Sequence
@@ -34,6 +35,7 @@ from zdynamo.simulation.virtual_driver import VirtualDriver
 NODES = (3, 4, 5, 5)
 CALL_INTERVAL_MS = 150
 SHARING_MS = 3_000  # The time in which all owners must learn of a loss.
+MARKS_HEARD_MS = 3_000  # The time in which all members hear a mark that covers a write.
 PACE = 0.2  # Each pause between two faults lasts up to this share of the time of an eventually consistent run.
 GROUPED = ClusterBucket(Bucket("grouped"), state="creating", grouped=True)
 
@@ -106,6 +108,9 @@ class AccidentRun(ProductionRun):
         self._read_all()
         self._write_under_old_layout()
         self._read_all()
+        if self._toss_coin():
+            self._revert_owners()
+            self._read_all()
 
     def _start_empty(self, victims: list[str]) -> dict[str, Disk]:
         """Restart nodes without their disks, and return those. One node misses the last writes before that."""
@@ -120,7 +125,7 @@ class AccidentRun(ProductionRun):
             for name in survivors:
                 self.simulation.cut_power(name)
                 self._restart(name, self.simulation.disks[name], fault="power-cut")
-        self._workload.before_empty_start()
+        self._workload.before_loss()
         for name in victims:
             self._restart(name, self._make_disk(name), fault="start-empty")
         self._wait_for([cluster_invariants.one_view])
@@ -176,6 +181,27 @@ class AccidentRun(ProductionRun):
         simulation.network.heal()
         self._wait_for(CONVERGED)
         self._result.coverage["records relocated"] = node.counters["buckets.records_relocated"]
+
+    def _revert_owners(self) -> None:
+        """Revert several nodes together. Another has heard their later marks, but misses their last writes."""
+        simulation = self.simulation
+        witness, *others = self._random.sample(sorted(simulation.nodes), len(simulation.nodes))
+        victims = others[: self._random.randint(2, len(others))]
+        snapshots = {name: simulation.disks[name].copy(snapshot=self._toss_coin()) for name in victims}
+        self._work()
+        simulation.run(MARKS_HEARD_MS)
+        simulation.network.isolate(witness, simulation.disks)
+        self._work()
+        self._wait_for([])
+        owners = cluster_invariants.owners_by_partition(simulation)
+        self._workload.before_loss()
+        simulation.network.heal()
+        for name in victims:
+            self._restart(name, snapshots[name], fault="owners-reverted")
+        self._read_all(is_final=False)
+        self._wait_for([cluster_invariants.one_view, partial(_refilled, owners, set(victims))])
+        self._result.coverage["runs with several reverted owners"] = 1
+        self._recover()
 
     def _perhaps_cancel_join(self) -> None:
         if self._toss_coin():

@@ -41,7 +41,7 @@ class AccidentWorkload:
         self._sent: dict[Key, bytes | None] = {}  # Like `labels`, but includes the calls in progress.
         self._unsynced: set[tuple[Key, bytes]] = set()
         self._undone: set[tuple[Key, bytes | None]] = set()  # The calls that a power cut undid on some survivor.
-        self._before_loss: dict[Key, bytes | None] = {}  # `_sent` at the empty start.
+        self._before_loss: dict[Key, bytes | None] = {}  # `_sent` at the latest empty start or reversion.
         self.have_disks_returned = False
 
     def make_random_calls(self) -> None:
@@ -77,7 +77,8 @@ class AccidentWorkload:
         judge = partial(self._judge_read, key, self.labels.pop(key), is_final=is_final)
         self.client.ask(make_get(key[1], key[0]), DEADLINE_MS, judge)
 
-    def before_empty_start(self) -> None:
+    def before_loss(self) -> None:
+        self.have_disks_returned = False
         self._before_loss = dict(self._sent)
 
     def before_power_cut(self, *, emptied: set[str]) -> None:
