@@ -4,7 +4,7 @@ import pytest
 from support.nodes import WALL_MS
 from support.owners import Owners
 
-from zdynamo.core.linearizable.proposer import UNTRUSTED_CLOCK
+from zdynamo.core.coordinator.untrusted_clock import UNTRUSTED_CLOCK
 from zdynamo.protocol.client import DescribeNode, Mutated, Refused
 
 HOUR_MS = 3_600_000

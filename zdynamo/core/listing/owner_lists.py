@@ -114,4 +114,6 @@ class OwnerLists(Listings):
         nearest = max if request.reverse else min
         end = nearest((listed.reached for listed in lists if not listed.last), default=None)
         certain = listing.values if request.with_values else agreed_in(lists)
+        if not self._clock.is_trusted:  # Only a get can tell whether a key depends on the time.
+            certain, listing.values = {}, {}
         return self._read(listing, listing.divide(keys, end, certain, deleted_in(lists)), pr=pr)

@@ -34,8 +34,10 @@ def death_test(replica: Replica, bucket_type: BucketType, *, is_grouped: bool) -
     A large record is decoded only if the tombstone index may have it as due. The index is not used under
     last-write-wins, because the bucket may have had another type when the record was stored. Nor is it used in a
     grouped bucket, because a scan of the index cannot pause.
+
+    By a clock that is not trusted, no value has expired, so that a get decides.
     """
-    wall_ms = replica.clock.wall_ms
+    wall_ms = replica.clock.wall_ms if replica.clock.is_trusted else 0
     uses_index = not (is_grouped or bucket_type.discards_conflicts)
     due_keys = cache(lambda partition: replica.tombstones.due_keys(partition, wall_ms))
 

@@ -77,6 +77,8 @@ class ListingRouter(Service):
     def begin_survey(self, client: bytes, request: SurveyKeys, due_ms: int) -> list[Effect]:
         if request.r and self._is_linearizable(request.bucket):  # `ListKeys` will refuse it.
             return [Reply(client, KeysSurveyed(request.request, ()))]
+        if not (self._clock.is_trusted or self._is_linearizable(request.bucket)):  # `ListKeys` reads each key.
+            return [Reply(client, KeysSurveyed(request.request, ()))]
         if self._placement.level < SURVEY_LEVEL:
             return self._list_surveys.begin(client, request, due_ms)
         return self._surveys.begin(client, request, due_ms, self._comparisons_of(request.bucket))
