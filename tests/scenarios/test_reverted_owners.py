@@ -69,6 +69,12 @@ def restart(sim, owners, snapshots):
     sim.run(3_000)
 
 
+def stop_witness(sim, owners):
+    (witness,) = sim.simulation.disks.keys() - set(owners)
+    sim.stop(witness)
+    return witness
+
+
 SLOW_SNAPSHOTS = (before_restart, before_three_restarts, of_files, with_memory)
 SNAPSHOTS = [of_disk, *(pytest.param(each, marks=pytest.mark.slow) for each in SLOW_SNAPSHOTS)]
 
@@ -109,17 +115,110 @@ def test_reads_fail_after_one_owner_was_reverted_and_the_other_started_empty():
 
 
 @pytest.mark.slow
-def test_reads_fail_once_a_late_member_proves_that_two_copies_are_old():
-    sim, owners, snapshots = with_missed_write(of_files)
-    (witness,) = sim.simulation.disks.keys() - set(owners)
-    sim.stop(witness)
-    restart(sim, owners, snapshots)
+@pytest.mark.parametrize("restarts", [0, 1])
+@pytest.mark.parametrize("take_snapshot", [of_files, of_disk, before_restart])
+def test_reads_fail_once_a_late_member_proves_that_two_copies_are_old(take_snapshot, restarts):
+    sim, owners, snapshots = with_missed_write(take_snapshot)
+    witness = stop_witness(sim, owners)
+    for _ in range(1 + restarts):
+        restart(sim, owners, snapshots)
 
     sim.start(witness)
     sim.run(3_000)
 
     with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
         sim.client().get("k")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("take_snapshot", [of_files, of_disk])
+def test_reads_fail_if_the_witness_reaches_one_reverted_owner_later(take_snapshot):
+    sim, owners, snapshots = with_missed_write(take_snapshot)
+    witness = stop_witness(sim, owners)
+    restart(sim, owners, snapshots)
+
+    sim.cut(witness, owners[1])
+    sim.start(witness)
+    sim.run(3_000)
+    sim.heal()
+    sim.run(5_000)
+
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.slow
+def test_reads_fail_once_the_source_of_an_empty_owner_turns_out_reverted():
+    sim, owners, snapshots = with_missed_write(of_disk)
+    witness = stop_witness(sim, owners)
+    restart(sim, owners, snapshots | {owners[1]: Disk()})
+
+    sim.start(witness)
+    sim.run(3_000)
+
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("take_snapshot", [of_disk, with_memory])
+def test_a_source_that_is_reverted_after_the_refill_needs_no_operator(take_snapshot):
+    sim, owners, _ = with_missed_write(of_disk)
+    restart(sim, owners, {owners[1]: Disk()})
+    snapshot = take_snapshot(sim, owners[0])
+    sim.client().put("k", "newer")
+    sim.run(2_500)
+
+    restart(sim, owners, {owners[0]: snapshot})
+    sim.stop(owners[2])
+
+    assert sim.client().get("k").value == "newer"
+
+
+@pytest.mark.slow
+def test_a_transfer_from_before_the_proof_does_not_count():
+    sim, owners, snapshots = with_missed_write(lambda sim, name: (of_files(sim, name), of_disk(sim, name)))
+    witness = stop_witness(sim, owners)
+    restart(sim, owners[:2], {owners[0]: snapshots[owners[0]][0], owners[1]: snapshots[owners[1]][1]})
+
+    sim.start(witness)
+    sim.run(3_000)
+    restart(sim, owners, {})
+
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.slow
+def test_reads_fail_after_a_second_reversion_to_processes_that_have_since_restarted():
+    sim, owners, snapshots = with_missed_write(of_disk)
+    restart(sim, owners, snapshots)
+    accept_loss(sim.simulation)
+    sim.stop(owners[2])
+    sim.run(2_500)
+    snapshots = {name: with_memory(sim, name) for name in owners[:2]}
+    restart(sim, owners[:2], {name: sim.simulation.disks[name] for name in snapshots})
+    sim.client().put("k", "new")
+    sim.run(2_500)
+
+    restart(sim, owners, snapshots)
+
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.slow
+def test_owners_that_move_together_need_no_operator_when_a_member_returns():
+    sim, owners, _ = with_missed_write(of_disk)
+    witness = stop_witness(sim, owners)
+    moved = {name: of_files(sim, name) for name in owners[:2]}
+    for _ in range(2):
+        restart(sim, owners, moved)
+
+    sim.start(witness)
+    sim.run(3_000)
+
+    assert (sim.client().get("k").value, old_copies(sim)) == ("new", set())
 
 
 @pytest.mark.parametrize("stand_in", ["empty", pytest.param("copy", marks=pytest.mark.slow)])

@@ -70,7 +70,7 @@ class Marks(Component):
         self._first_generation = 0
         self._first = self._syncs.staged_mark = nonce % FIRST_LIMIT
         self.store_ids = StoreIds(store, self.heard, self._first, SPAN)
-        self._forgotten: dict[int, int] = {}  # The own marks that this process has discarded in `forget`.
+        self._forgotten = self.store_ids.forgotten_marks
         self._reverted_generation = 0  # The latest generation in which this process has handled a reversion.
         self.written = 0  # The mark of the last commit that has requested an fsync.
         self._skipped: deque[range] = deque(maxlen=SKIPS_MAX)
@@ -96,6 +96,8 @@ class Marks(Component):
         self._syncs.syncing_mark = self._syncs.durable_mark = 0
         if len(saved.own) >= GENERATIONS_MAX:
             del saved.own[min(saved.own)]
+            self._forgotten.clear()
+        self.store_ids.stage()
         self._stage_next()
 
     def on_frame(self, frame: Frame) -> bool:
@@ -142,6 +144,7 @@ class Marks(Component):
             self._accepted_by.add(peer)
         elif peer in self._accepted_by:  # The node has restarted since the snapshot.
             self._accepted_by.clear()
+            self._reverted_generation = 0
             return True
         return False
 
@@ -165,6 +168,7 @@ class Marks(Component):
         """Ignore further proofs of this reversion. The commit blocks for its fsync, because new marks replace them."""
         self._reverted_generation = self._generation
         self._forgotten.clear()
+        self.store_ids.stage()
         self._store.put(KEY, encode(self._saved), synced=True)
 
     def _lacks(self, mark: Mark | None, own: dict[int, int]) -> bool:
@@ -225,8 +229,11 @@ class Marks(Component):
             self._saved.own[self._generation] = self._syncs.staged_mark = gap.stop
 
     def forget(self) -> None:
-        """Discard the marks of earlier generations, because the node has forfeited all that they could disprove."""
+        """Set the marks of earlier generations aside. After a forfeit, only `is_reverted` still needs them."""
         self._forgotten |= self._saved.own
+        for generation in sorted(self._forgotten)[:-GENERATIONS_MAX]:
+            del self._forgotten[generation]
+        self.store_ids.stage()
         self._saved.own = {each: mark for each, mark in self._saved.own.items() if each == self._generation}
         self._store.put(KEY, encode(self._saved))
 

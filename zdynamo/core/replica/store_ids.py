@@ -17,11 +17,14 @@ from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import Hello
 
 KEY = OWN_KEYS + b"store-ids"
+ORIGINALS_MAX = 8  # The IDs of earlier originals are forgotten, and prove nothing.
 
 
 class _SavedIds(Struct, array_like=True):
     own: int = 0
     peers: dict[NodeId, dict[int, int]] = {}  # By first mark, for the process that was heard and for the latest one.
+    originals: list[int] = []  # The IDs of the stores that this one was copied from.
+    forgotten_marks: dict[int, int] = {}  # See `Marks.forget`. They are kept here because this row rarely changes.
 
 
 class StoreIds:
@@ -35,7 +38,8 @@ class StoreIds:
         self._first_mark = first_mark
         self._has_news = False
         self._saved = load_state(store, KEY, _SavedIds)
-        self._at_start = self._saved.own = self._saved.own or first_mark
+        self._saved.own = self._saved.own or first_mark
+        self.forgotten_marks = self._saved.forgotten_marks
 
     @property
     def own(self) -> int:
@@ -43,11 +47,13 @@ class StoreIds:
 
     def renew(self) -> None:
         """Take a new ID, because this store is a copy, a backup or a salvage, whose original may return."""
+        self._saved.originals = [*self._saved.originals, self.own][-ORIGINALS_MAX:]
         self._saved.own = self._first_mark
+        self.stage()
 
     def is_own(self, store_id: int) -> bool:
-        """Return True for the ID of this store, or of the original from which this process found it copied."""
-        return store_id in (self.own, self._at_start)
+        """Return True for the ID of this store, or of one that it was copied from."""
+        return store_id in (self.own, *self._saved.originals)
 
     def heard_from(self, peer: NodeId) -> int:
         """Return the ID of the store that made the peer's heard mark, or 0 if it is unknown."""
@@ -61,16 +67,17 @@ class StoreIds:
         """Add the IDs from recent handshakes to a commit that writes anyway, so that no handshake costs an fsync."""
         if self._has_news:
             self._has_news = False
-            self._stage()
+            self.stage()
 
     def on_view(self, placement: Placement) -> None:
         placement.drop_former_members(self._saved.peers)
-        self._stage()
+        self.stage()
 
     def _heard_process(self, peer: NodeId) -> dict[int, int]:
         _, mark = self._heard.get(peer, (0, 0))
         return {first: each for first, each in self._saved.peers.get(peer, {}).items() if 0 < mark - first < self._span}
 
-    def _stage(self) -> None:
+    def stage(self) -> None:
+        """Stage the row if it has changed."""
         if self._store.disk_space != "none" and (row := encode(self._saved)) != self._store.get(KEY):
             self._store.put(KEY, row)

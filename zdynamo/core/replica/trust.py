@@ -31,11 +31,17 @@ class Trust:
         self._has_resumed = False  # Until the view reports the directory as old.
         self._is_reverted = False  # From the proof until the partitions recover.
         self._is_refilling = False  # From then until they have settled.
+        self._has_ever_resumed = False
         if startup_check.recovery_cause.may_lack_fsynced_data or startup_check.gaps:
             marks.store_ids.renew()
         self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
         if startup_check.gaps:
             self.forfeit(RecoveryCause.DAMAGED)
+
+    @property
+    def started_reverted(self) -> bool:
+        """True while the node recovers from a reversion that preceded everything that this process has served."""
+        return self._is_refilling and not self._has_ever_resumed
 
     def check(self, peer: NodeId, hello: Hello, placement: Placement) -> StoreReverted | None:
         """Return the report for the router if a peer's marks prove the store old."""
@@ -43,7 +49,7 @@ class Trust:
         if not self._replica.store.durable:  # It reports no marks, so a peer has heard one only in a damaged frame.
             return None
         if self._marks.detect_resumption(peer, hello):
-            self._has_resumed = True
+            self._has_resumed = self._has_ever_resumed = True
             self._dots.actors.clear()  # Their writes are as old as the snapshot.
             self.renew_ids(salt=hello.heard_mark.number if hello.heard_mark else 0)
         is_reverted = self._marks.is_forked or self._marks.is_reverted(hello)
@@ -52,8 +58,9 @@ class Trust:
             return StoreReverted(self._marks.forked_generation)
         if self._marks.is_lost(hello.heard_mark):
             return StoreReverted()
-        if is_reverted:  # The store has been forfeited before this proof. Settled partitions must recover again.
-            if not all(each.cause.may_lack_fsynced_data for each in self._replica.partitions.values() if each.owned):
+        if is_reverted:  # The store has been forfeited before this proof. Any progress since must be repeated.
+            owned = [each for each in self._replica.partitions.values() if each.owned]
+            if any(each.transfers or not each.cause.may_lack_fsynced_data for each in owned):
                 return StoreReverted(placement.view.me.generation)
             self._require_intact_sources(placement, has_forfeited=True)
         return None
