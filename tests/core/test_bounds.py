@@ -3,7 +3,7 @@
 from itertools import count
 
 import pytest
-from support.nodes import LoneNode, layout_changing, request_id, responses, view
+from support.nodes import LoneNode, confirmed_node, layout_changing, request_id, responses, view
 
 from zdynamo.core.admin.traffic import SAMPLES_MAX
 from zdynamo.core.anti_entropy.repair_sessions import SESSIONS_MAX
@@ -43,13 +43,14 @@ REQUESTS = {  # The capacity, a request that waits for the silent peers, and the
 
 @pytest.mark.parametrize(("capacity", "make_request", "refusal"), REQUESTS.values(), ids=REQUESTS)
 def test_requests_that_time_out_free_their_capacity(capacity, make_request, refusal):
-    node = LoneNode(limits=LIMITS)
+    node = confirmed_node(limits=LIMITS)
     ids = map(request_id, count(1))
 
     for first in (0, capacity + 1):
         replies = [responses(node.submit(make_request(next(ids), first + n))) for n in range(capacity + 1)]
         for _ in range(20):
             node.monotonic_ms += 1_000
+            node.wall_ms += 1_000
             node.step(Tick())
 
         assert [refusal in map(type, each) for each in replies] == [False] * capacity + [True]
@@ -64,11 +65,12 @@ def test_requests_that_time_out_free_their_capacity(capacity, make_request, refu
 )
 def test_a_request_that_a_new_view_restarts_or_fails_frees_its_capacity(kind, change):
     capacity, make_request, refusal = REQUESTS[kind]
-    node = LoneNode(limits=LIMITS)
+    node = confirmed_node(limits=LIMITS)
     node.submit(make_request(request_id(0), 0))
 
     node.step(ViewChanged(change))
     node.monotonic_ms += 1_000
+    node.wall_ms += 1_000
     node.step(Tick())
     node.step(ViewChanged(view(others="bcd", number=3, layout=change.layout)))
     replies = [responses(node.submit(make_request(request_id(n), n))) for n in range(1, capacity + 2)]

@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Iterable, Sequence
 from random import Random
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -295,3 +296,10 @@ def sent(effects: list[Effect], kind: type) -> list[tuple[str, object]]:
         for effect in effects
         if isinstance(effect, Send) and isinstance(effect.message, kind)
     ]
+
+
+def confirmed_node(seen: View | None = None, **options: Any) -> LoneNode:
+    """Return a node whose peers have confirmed its clock, so that it also serves keys with an expiry."""
+    node = LoneNode(seen, **options)
+    node.confirm_clock()
+    return node

@@ -105,6 +105,7 @@ def test_a_recovering_owner_does_not_count_in_a_strict_bucket() -> None:
 
 def test_a_put_without_a_ttl_uses_the_bucket_ttl() -> None:
     node = LoneNode(buckets=(Bucket("short", expiry_ms=5000),))
+    node.confirm_clock()
 
     effects = node.submit(put(bucket="short"))
 

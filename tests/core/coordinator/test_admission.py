@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import LoneNode, delete, get, put, request_id, responses
+from support.nodes import LoneNode, confirmed_node, delete, get, put, request_id, responses
 
 from zdynamo.core.coordinator.admission import FIELD_CHECKS
 from zdynamo.core.events import Reply
@@ -92,7 +92,7 @@ def test_a_request_over_a_limit_is_rejected_and_not_stored(request_: Get | Put |
     ],
 )
 def test_a_request_exactly_at_the_limit_is_accepted(request_: Get | Put | Delete) -> None:
-    node = LoneNode(limits=LIMITS)
+    node = confirmed_node(limits=LIMITS)
 
     effects = node.submit(request_)
 

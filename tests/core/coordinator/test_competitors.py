@@ -5,7 +5,7 @@ from itertools import count, permutations
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import A_FIRST, WALL_MS, LoneNode, delete, get, put, request_id, sent, touch, view
+from support.nodes import A_FIRST, WALL_MS, LoneNode, confirmed_node, delete, get, put, request_id, sent, touch, view
 
 from zdynamo.core.buckets.types import SIBLINGS
 from zdynamo.core.coordinator.competitors import COMPETITOR, has_competitor
@@ -26,7 +26,7 @@ class Owners:
     def __init__(self, level=NEWEST, **settings):
         buckets = (Bucket("default", **settings),)
         views = {me: replace(view(me, "abc".replace(me, ""), layout=A_FIRST), level=level) for me in "abc"}
-        self.nodes = {me: LoneNode(each, buckets=buckets) for me, each in views.items()}
+        self.nodes = {me: confirmed_node(each, buckets=buckets) for me, each in views.items()}
         self.queues = defaultdict(list)
         self.answers = {}
         self._numbers = count(1)

@@ -2,7 +2,17 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import PARTITIONS, LoneNode, get, layout_changing, member, put, request_id, responses, view
+from support.nodes import (
+    PARTITIONS,
+    confirmed_node,
+    get,
+    layout_changing,
+    member,
+    put,
+    request_id,
+    responses,
+    view,
+)
 
 from zdynamo.core.admin.request_metrics import RequestStatistics
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
@@ -18,7 +28,7 @@ PARTITION = partition_of(b"default", b"k", PARTITIONS)
 
 
 def new_node(seen=None, **options):
-    return LoneNode(seen or view(), **options)
+    return confirmed_node(seen or view(), **options)
 
 
 def version_at(node):
@@ -65,6 +75,7 @@ def test_a_vote_omits_an_expired_value():
     node = new_node()
     node.submit(put(ttl_ms=10))
     node.wall_ms += 11
+    node.monotonic_ms += 11
 
     assert isinstance(responses(node.submit(get(2, layout=1)))[0].result, Absent)
 

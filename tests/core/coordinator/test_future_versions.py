@@ -2,7 +2,18 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import PARTITIONS, WALL_MS, LoneNode, delete, get, layout_owned_by, put, responses, touch, view
+from support.nodes import (
+    PARTITIONS,
+    WALL_MS,
+    confirmed_node,
+    delete,
+    get,
+    layout_owned_by,
+    put,
+    responses,
+    touch,
+    view,
+)
 
 from zdynamo.core.events import Send
 from zdynamo.protocol.client import KEEP_TTL, Absent
@@ -20,7 +31,7 @@ def owners(level=NEWEST):
         view(order[0], order[1:], layout=layout_owned_by(*[order] * PARTITIONS)) for order in ("abc", "bca", "cab")
     ]
     # Each is its own first owner, and forwards nothing.
-    a, b, c = (LoneNode(replace(each, level=level), buckets=BUCKETS) for each in views)
+    a, b, c = (confirmed_node(replace(each, level=level), buckets=BUCKETS) for each in views)
     c.wall_ms += HOUR_MS // 2
     c.monotonic_ms += HOUR_MS // 2  # The node would ignore a step of its wall clock alone.
     return a, b, c

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, delete, get, put, request_id, responses, sent, view
+from support.nodes import WALL_MS, LoneNode, confirmed_node, delete, get, put, request_id, responses, sent, view
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
 from zdynamo.core.coordinator.batch import BATCH_ENTRIES_MAX
@@ -108,7 +108,7 @@ def test_only_the_first_request_with_the_same_options_takes_the_general_path():
 
 
 def test_a_direct_read_gets_a_vote_although_that_of_another_client_was_batched():
-    node = LoneNode()
+    node = confirmed_node()
     store(node, b"0", version(1, value=bytes(SMALL_BYTES)))
     node.node.congestion.clients.queued[b"congested"] = CONNECTION_BYTES_MAX
     first, second = (get(number, KEYS[number], layout=node.view.layout.number) for number in range(2))

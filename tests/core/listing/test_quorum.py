@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from support.nodes import WALL_MS, LoneNode, request_id, responses, sent, view
+from support.nodes import WALL_MS, LoneNode, confirmed_node, request_id, responses, sent, view
 from support.records import record
 
 from zdynamo.core.events import Effect, Reply, Send, Tick, ViewChanged
@@ -65,7 +65,7 @@ def page(*keys: bytes, last: bytes | None = None, more: bool = False, number: in
 
 
 def test_keys_on_which_r_owners_agree_are_listed_in_order() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     one, other = names(2)
     replicate(node, other, one)
 
@@ -81,20 +81,20 @@ def test_keys_on_which_r_owners_agree_are_listed_in_order() -> None:
 
 
 def test_one_owner_is_enough_with_r_1() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     replicate(node, *names(3))
 
     assert responses(node.submit(list_keys(r=1))) == page(*names(3))
 
 
 def test_a_listing_uses_the_r_of_its_bucket() -> None:
-    node = LoneNode(buckets=(Bucket("default", r=1),))
+    node = confirmed_node(buckets=(Bucket("default", r=1),))
 
     assert responses(node.submit(list_keys())) == page(last=b"")
 
 
 def test_a_non_owner_lists_the_keys_of_the_owners() -> None:
-    node = LoneNode(view(me="d", others="abc"))
+    node = confirmed_node(view(me="d", others="abc"))
     (key,) = names(1)
 
     begun = node.submit(list_keys())
@@ -106,7 +106,7 @@ def test_a_non_owner_lists_the_keys_of_the_owners() -> None:
 
 
 def test_other_buckets_are_not_listed() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
     for bucket in (b"defaul", b"default2", b"defaulu", b"a", b"z" * 20):
         for number in range(100):
@@ -117,7 +117,7 @@ def test_other_buckets_are_not_listed() -> None:
 
 
 def test_a_differing_key_is_read_and_listed_if_live() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
     replicate(node, key)
 
@@ -132,7 +132,7 @@ def test_a_differing_key_is_read_and_listed_if_live() -> None:
 
 
 def test_a_stale_owner_does_not_bring_a_deleted_key_into_the_list() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     stale, kept = names(2)
     replicate(node, stale, kept)
     tombstone = record(counter=2, tombstone=True)
@@ -152,7 +152,7 @@ def fetches_of_b(effects: list[Effect]) -> list[int]:
 
 
 def test_a_key_with_different_live_records_is_read() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     one, other = names(2)
     replicate(node, one, other)
 
@@ -166,7 +166,7 @@ def test_a_key_with_different_live_records_is_read() -> None:
 
 
 def test_keys_that_were_read_are_merged_in_order() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(3)
     replicate(node, *keys)
 
@@ -180,7 +180,7 @@ def test_keys_that_were_read_are_merged_in_order() -> None:
 
 
 def test_a_differing_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
-    node = LoneNode(buckets=(Bucket("default", conflict="lww"),))
+    node = confirmed_node(buckets=(Bucket("default", conflict="lww"),))
     (key,) = names(1)
     replicate(node, key)
 
@@ -192,7 +192,7 @@ def test_a_differing_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
 
 
 def test_reads_of_differing_keys_do_not_count_toward_the_request_limit() -> None:
-    node = LoneNode(limits=NodeLimits(requests_max=2))
+    node = confirmed_node(limits=NodeLimits(requests_max=2))
 
     begun = node.submit(list_keys())
     node.receive("b", listed(number_of(begun), *((key, 1) for key in names(9))))
@@ -216,7 +216,7 @@ def test_the_reads_of_all_listings_are_bounded_until_they_end(monkeypatch):
 
 
 def test_a_key_that_the_coordinator_lacks_is_listed() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
 
     begun = node.submit(list_keys())
@@ -228,7 +228,7 @@ def test_a_key_that_the_coordinator_lacks_is_listed() -> None:
 
 
 def test_a_key_that_is_dead_everywhere_is_not_read() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     deleted, expired, kept = names(3)
     replicate(node, deleted, encoded=record(tombstone=True))
     replicate(node, expired, encoded=record(expires_ms=WALL_MS))
@@ -241,7 +241,7 @@ def test_a_key_that_is_dead_everywhere_is_not_read() -> None:
 
 
 def test_an_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
-    node = LoneNode(buckets=(Bucket("default", conflict="lww"),))
+    node = confirmed_node(buckets=(Bucket("default", conflict="lww"),))
     deleted_last, written_last = names(2)
     old_value, new_value = record(ahead_ms=-10), record(ahead_ms=10)
     tombstone = record(tombstone=True, actor=8)
@@ -253,7 +253,7 @@ def test_an_lww_key_is_listed_only_if_its_last_write_is_live() -> None:
 
 
 def test_a_key_with_siblings_is_listed_once() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
     replicate(node, key, encoded=record(actor=7))
     replicate(node, key, encoded=record(actor=8))
@@ -262,7 +262,7 @@ def test_a_key_with_siblings_is_listed_once() -> None:
 
 
 def test_a_list_from_an_owner_that_is_not_settled_does_not_count() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
     replicate(node, key)
 
@@ -275,7 +275,7 @@ def test_a_list_from_an_owner_that_is_not_settled_does_not_count() -> None:
 
 
 def test_a_listing_fails_with_too_few_settled_owners() -> None:
-    node = LoneNode(view(took_over=True))
+    node = confirmed_node(view(took_over=True))
 
     begun = node.submit(list_keys())
     lost = node.receive("b", listed(number_of(begun), settled=False))
@@ -286,7 +286,7 @@ def test_a_listing_fails_with_too_few_settled_owners() -> None:
 
 
 def test_an_owner_more_than_one_reaping_round_behind_another_does_not_count() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (removed,) = names(1)
     replicate(node, removed)
 
@@ -299,7 +299,7 @@ def test_an_owner_more_than_one_reaping_round_behind_another_does_not_count() ->
 
 
 def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (removed,) = names(1)
     replicate(node, removed)
 
@@ -314,7 +314,7 @@ def test_a_read_of_a_differing_key_leaves_out_an_owner_that_is_rounds_behind() -
 
 
 def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_read() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
     replicate(node, key)
 
@@ -329,7 +329,7 @@ def test_an_owner_that_is_not_settled_does_not_count_when_a_differing_key_is_rea
 
 
 def test_a_page_ends_at_the_earliest_truncated_response() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(4)
     replicate(node, *keys)
 
@@ -341,7 +341,7 @@ def test_a_page_ends_at_the_earliest_truncated_response() -> None:
 
 
 def test_a_page_range_may_extend_past_its_last_key() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(4)
     replicate(node, keys[0], keys[3])
 
@@ -353,7 +353,7 @@ def test_a_page_range_may_extend_past_its_last_key() -> None:
 
 
 def test_a_page_has_no_more_keys_than_asked_for_when_owners_hold_different_ones() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(4)
     replicate(node, keys[1], keys[3])
 
@@ -367,7 +367,7 @@ def test_a_page_has_no_more_keys_than_asked_for_when_owners_hold_different_ones(
 
 
 def test_a_page_ends_before_differing_keys_exceed_the_read_limit() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(READS_MAX + 1)
 
     begun = node.submit(list_keys())
@@ -381,7 +381,7 @@ def test_a_page_ends_before_differing_keys_exceed_the_read_limit() -> None:
 
 
 def test_keys_are_read_page_by_page_without_a_gap_or_a_repetition() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(25)
     replicate(node, *keys)
     found: list[bytes] = []
@@ -398,7 +398,7 @@ def test_keys_are_read_page_by_page_without_a_gap_or_a_repetition() -> None:
 
 
 def test_a_range_of_deleted_keys_is_crossed_in_bounded_steps() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(SCAN_RECORDS + 2)
     replicate(node, *keys[:-1], encoded=record(tombstone=True))
     replicate(node, keys[-1])
@@ -411,7 +411,7 @@ def test_a_range_of_deleted_keys_is_crossed_in_bounded_steps() -> None:
 
 
 def test_a_page_of_large_records_is_short() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(3)
     replicate(node, *keys, encoded=record(value=bytes(SCAN_BYTES // 2)))
 
@@ -435,7 +435,7 @@ def test_a_page_of_large_records_is_short() -> None:
 def test_a_listing_applies_both_the_start_key_and_the_prefix(fields: dict[str, bytes], places: list[int]) -> None:
     sample = [b"a", b"a\xff\x01", b"b", b"b\x00", b"c", b"\xff\xff", b"\xff\xff\x01"]
     found = []
-    node = LoneNode()
+    node = confirmed_node()
     replicate(node, *sample)
 
     for partition in range(16):
@@ -489,7 +489,7 @@ OUTSIDE = storage_key(b"other", b"k", 16, grouped=())
     ],
 )
 def test_an_invalid_list_counts_as_no_response(spoilt: dict[str, object]) -> None:
-    node = LoneNode()
+    node = confirmed_node()
 
     begun = node.submit(list_keys(limit=2))
     garbled = node.receive("b", listed(number_of(begun), **spoilt))
@@ -500,7 +500,7 @@ def test_an_invalid_list_counts_as_no_response(spoilt: dict[str, object]) -> Non
 
 
 def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
-    node = LoneNode(view(others="bcd", layout="abc"))
+    node = confirmed_node(view(others="bcd", layout="abc"))
 
     begun = node.submit(list_keys(r=3))
     effects = [node.receive(peer, listed(number_of(begun))) for peer in "bbd"]
@@ -513,7 +513,7 @@ def test_duplicate_and_unsolicited_responses_are_ignored() -> None:
 
 
 def test_an_owner_counts_once_when_a_differing_key_is_read() -> None:
-    node = LoneNode(view(others="bcd", layout="abc"))
+    node = confirmed_node(view(others="bcd", layout="abc"))
     (key,) = names(1)
 
     begun = node.submit(list_keys(r=3))
@@ -530,7 +530,7 @@ def test_an_owner_counts_once_when_a_differing_key_is_read() -> None:
 
 
 def test_a_garbled_record_counts_as_no_answer() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     (key,) = names(1)
 
     begun = node.submit(list_keys())
@@ -544,14 +544,14 @@ def test_a_garbled_record_counts_as_no_answer() -> None:
 
 
 def test_with_too_few_owners_up_a_listing_fails_immediately() -> None:
-    node = LoneNode(view(down="bc"))
+    node = confirmed_node(view(down="bc"))
 
     assert responses(node.submit(list_keys())) == [QuorumNotMet(request_id(1), 2, 1, "down: c, b")]
     assert node.node.idle
 
 
 def test_owners_that_go_down_are_not_waited_for() -> None:
-    node = LoneNode()
+    node = confirmed_node()
 
     node.submit(list_keys())
     first = node.step(ViewChanged(view(number=2, down="b")))
@@ -563,7 +563,7 @@ def test_owners_that_go_down_are_not_waited_for() -> None:
 
 
 def test_owners_that_go_down_while_differing_keys_are_read_end_the_list_once() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     keys = names(3)
 
     begun = node.submit(list_keys())
@@ -580,7 +580,7 @@ def test_owners_that_go_down_while_differing_keys_are_read_end_the_list_once() -
 
 
 def test_a_replica_that_refuses_is_not_waited_for() -> None:
-    node = LoneNode()
+    node = confirmed_node()
 
     begun = node.submit(list_keys(r=3))
     refused = node.receive("b", ReplicaRefused(number_of(begun), "malformed"))
@@ -589,7 +589,7 @@ def test_a_replica_that_refuses_is_not_waited_for() -> None:
 
 
 def test_a_listing_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     node.submit(list_keys())
 
     node.monotonic_ms += 1000
@@ -600,7 +600,7 @@ def test_a_listing_short_of_r_at_its_deadline_reports_needed_and_got() -> None:
 
 
 def test_a_list_whose_differing_keys_are_not_read_by_its_deadline_ends_once() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     begun = node.submit(list_keys())
     node.receive("b", listed(number_of(begun), *((key, 1) for key in names(3))))
 
@@ -612,7 +612,7 @@ def test_a_list_whose_differing_keys_are_not_read_by_its_deadline_ends_once() ->
 
 
 def test_a_request_queued_past_its_deadline_is_rejected_as_retryable() -> None:
-    late = responses(LoneNode().submit(list_keys(), waited_ms=1000))
+    late = responses(confirmed_node().submit(list_keys(), waited_ms=1000))
 
     assert late == [Refused.late(request_id(1))]
 
@@ -639,7 +639,7 @@ REFUSALS = [
 
 @pytest.mark.parametrize(("fields", "reason"), REFUSALS)
 def test_a_request_over_a_limit_is_rejected_with_the_reason(fields: dict[str, object], reason: str) -> None:
-    node = LoneNode(limits=NodeLimits(key_bytes_max=10, deadline_ms_max=1000))
+    node = confirmed_node(limits=NodeLimits(key_bytes_max=10, deadline_ms_max=1000))
     (name,) = fields
     causes = {"deadline_ms": RefusalCause.INVALID_DEADLINE, "cluster": RefusalCause.OTHER_CLUSTER}
     refusal = Refused(request_id(1), reason, cause=causes.get(name, RefusalCause.INVALID_ARGUMENT))
@@ -649,14 +649,14 @@ def test_a_request_over_a_limit_is_rejected_with_the_reason(fields: dict[str, ob
 
 
 def test_an_overloaded_node_sheds_listings() -> None:
-    node = LoneNode(limits=NodeLimits(requests_max=1))
+    node = confirmed_node(limits=NodeLimits(requests_max=1))
     node.submit(list_keys())
 
     assert [type(answer) for answer in responses(node.submit(list_keys(2)))] == [Overloaded]
 
 
 def test_concurrent_listings_are_bounded() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     begun = [node.submit(list_keys(number)) for number in range(LISTINGS_MAX)]
 
     shed = node.submit(list_keys(1000))
@@ -669,14 +669,14 @@ def test_concurrent_listings_are_bounded() -> None:
 
 def test_a_cluster_that_is_forming_lists_nothing() -> None:
     """Even an empty page could be wrong, because other nodes may have joined and accepted writes."""
-    node = LoneNode(view(layout="a", min_members=4))
+    node = confirmed_node(view(layout="a", min_members=4))
 
     reason = "the cluster is forming: 3 of 4 members have joined, start the others"
     assert responses(node.submit(list_keys())) == [Refused(request_id(1), reason, retry=True)]
 
 
 def test_an_owner_returns_its_live_keys_to_a_peer() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     deleted, one, other, behind = names(4)
     replicate(node, one, other, behind)
     replicate(node, deleted, encoded=record(tombstone=True))
@@ -697,7 +697,7 @@ def test_an_owner_returns_its_live_keys_to_a_peer() -> None:
 
 
 def test_the_list_of_a_recovering_owner_is_ignored_if_r_others_are_settled() -> None:
-    node = LoneNode(view(took_over=True))
+    node = confirmed_node(view(took_over=True))
     (name,) = names(1)
 
     begun = node.submit(list_keys())
@@ -708,7 +708,7 @@ def test_the_list_of_a_recovering_owner_is_ignored_if_r_others_are_settled() -> 
 
 
 def test_a_recovering_owner_lists_its_keys_and_reports_its_state() -> None:
-    node = LoneNode(view(took_over=True))
+    node = confirmed_node(view(took_over=True))
     replicate(node, *names(2))
 
     ((_, response),) = sent(
@@ -719,7 +719,7 @@ def test_a_recovering_owner_lists_its_keys_and_reports_its_state() -> None:
 
 
 def test_a_non_owner_lists_nothing() -> None:
-    node = LoneNode(view(others="bcd", layout="bcd"))
+    node = confirmed_node(view(others="bcd", layout="bcd"))
     replicate(node, *names(2))
     start, end, _ = range_of(b"default", PARTITION)
 
@@ -729,7 +729,7 @@ def test_a_non_owner_lists_nothing() -> None:
 
 
 def test_a_requested_range_never_extends_past_its_bucket() -> None:
-    node = LoneNode()
+    node = confirmed_node()
     replicate(node, *names(1))
     start, end, _ = range_of(b"default", PARTITION)
 
@@ -757,13 +757,13 @@ START = range_of(b"default", PARTITION).start
     ],
 )
 def test_an_invalid_range_is_rejected(start: bytes, limit: int) -> None:
-    effects = LoneNode().receive("b", ListReplica(7, 1000, start, b"\xff", limit, 1))
+    effects = confirmed_node().receive("b", ListReplica(7, 1000, start, b"\xff", limit, 1))
 
     assert effects == [Send("b", ReplicaRefused(7, "malformed"))]
 
 
 def test_a_listing_waits_for_the_pr_of_its_bucket():
-    node = LoneNode(buckets=(Bucket("default", r=1, pr=2),))
+    node = confirmed_node(buckets=(Bucket("default", r=1, pr=2),))
 
     begun = node.submit(list_keys())
 

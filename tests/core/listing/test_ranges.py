@@ -1,7 +1,7 @@
 """The pages of a group: direction, values, budgets and changes of the bucket."""
 
 from msgspec.structs import replace
-from support.nodes import PARTITIONS, LoneNode, layout_of, request_id, responses, sent, view
+from support.nodes import PARTITIONS, confirmed_node, layout_of, request_id, responses, sent, view
 from support.records import record
 
 from zdynamo.core.congestion import CONNECTION_BYTES_MAX, SMALL_BYTES
@@ -22,7 +22,7 @@ def stored(name):
 
 
 def node_with(*names, value=b"v"):
-    node = LoneNode(view(layout=GROUPED))
+    node = confirmed_node(view(layout=GROUPED))
     node.receive("b", *[StoreReplica(0, 1000, 1, 0, stored(name), record(value=value)) for name in names])
     return node
 
@@ -73,7 +73,7 @@ def test_a_range_is_not_restarted_in_a_bucket_that_is_no_longer_grouped():
 
 
 def test_a_record_in_the_wrong_partition_is_not_listed():
-    node = LoneNode()
+    node = confirmed_node()
     node.store.put(stored(b"u/1"), bytes(BIRTH_BYTES) + record())
 
     (page,) = responses(
@@ -84,7 +84,7 @@ def test_a_record_in_the_wrong_partition_is_not_listed():
 
 
 def test_a_node_refuses_to_watch_a_key_of_a_group_that_it_does_not_own():
-    node = LoneNode(view(me="d", others="abc", layout=GROUPED))
+    node = confirmed_node(view(me="d", others="abc", layout=GROUPED))
     poll = PollChanges(request_id(1), "", "g", b"u/1", False, request_id(2), 0, 0)
 
     assert [type(each) for each in responses(node.submit(poll))] == [Refused]
@@ -92,7 +92,7 @@ def test_a_node_refuses_to_watch_a_key_of_a_group_that_it_does_not_own():
 
 
 def test_a_bucket_that_is_being_dropped_is_listed_neither_for_clients_nor_for_peers():
-    node = LoneNode(view(layout=replace(GROUPED, drops=(BucketDrop("g", 1),))))
+    node = confirmed_node(view(layout=replace(GROUPED, drops=(BucketDrop("g", 1),))))
 
     (refusal,) = responses(node.submit(RANGE))
     effects = node.receive("b", ListReplica(7, 1000, stored(b"u/"), stored(b"u/z"), 10, 1))
