@@ -4,7 +4,7 @@ import pytest
 from support.scenarios import accept_loss
 
 from zdynamo.core.recovery_causes import LOSS_REMEDIES
-from zdynamo.core.store import LOST_WRITES_KEY
+from zdynamo.core.store import KEYS_END, LOST_WRITES_KEY
 from zdynamo.errors import QuorumNotMet
 from zdynamo.simulation.disk import Disk
 from zdynamo.testkit import simulate
@@ -32,6 +32,10 @@ def truncate_log(sim, name):
     store.delete(sim.simulation.storage_key("default", b"k"))
     store.put(LOST_WRITES_KEY, b"", synced=True)
     store.commit()
+
+
+def salvage_nothing(sim, name):
+    sim.simulation.disks[name].store.salvage(b"", KEYS_END)
 
 
 def lose_disk(sim, name):
@@ -102,7 +106,7 @@ def test_a_second_salvage_before_the_recovery_adds_to_the_gaps():
     assert sim.simulation.nodes["a"].node.replica.partitions.lacking_writes == (0,)
 
 
-@pytest.mark.parametrize("fault", [salvage, truncate_log])
+@pytest.mark.parametrize("fault", [salvage, truncate_log, salvage_nothing])
 @pytest.mark.parametrize(("nodes", "value"), [(1, None), (2, "v"), (3, "v")])
 def test_one_damaged_store_needs_no_further_consent(fault, nodes, value):
     sim = simulate(nodes=nodes, partitions=1)

@@ -45,6 +45,7 @@ class StartupCheck:
         self._damage = load_damage(store)
         self.gaps = self._damage.gaps if self._damage else ()  # The key ranges that a salvage has lost.
         self.recovery_cause = self._find_cause(generation, machine, place, had_data)
+        self.is_emptied_by_salvage = self._damage is not None and self.recovery_cause is RecoveryCause.LOST_DISK
         self._session.generation = max(self._session.generation, generation + 1)
         self._session.machine, self._session.clean = machine, False
         if place:

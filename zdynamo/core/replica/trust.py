@@ -4,6 +4,7 @@ from zdynamo.core.events import Randomness
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.recovery_causes import FORFEITS, Forfeit, RecoveryCause
 from zdynamo.core.replica.marks import Marks
+from zdynamo.core.replica.partitions import Partition
 from zdynamo.core.replica.replica import Replica
 from zdynamo.core.replica.startup_check import StartupCheck
 from zdynamo.core.ring.majorities import overlapping
@@ -120,6 +121,11 @@ class Trust:
             is_reverted = self._is_refilling and partition.number in placement.read_here
             if partition.cause.has_lost_store or ((partition.gaps or is_reverted) and owners > 1):
                 partition.require_intact(overlapping(owners, max(2, self._replica.buckets.w_min)))
+
+    def on_settled(self, partition: Partition, placement: Placement) -> None:
+        """Accept the loss of a sole owner whose salvage has left nothing, because an operator has consented to it."""
+        if self._startup_check.is_emptied_by_salvage and placement.readers[partition.number] == (placement.me,):
+            partition.mark_intact()
 
     def forfeit(self, cause: RecoveryCause, *, only: Forfeit = Forfeit.STORE) -> None:
         """Stage the loss of the state that `cause` forfeits, or of `only` a part of it."""
