@@ -144,7 +144,8 @@ class Marks(Component):
             self._accepted_by.add(peer)
         elif peer in self._accepted_by:  # The node has restarted since the snapshot.
             self._accepted_by.clear()
-            self._reverted_generation = 0
+            if any(each.generation > me.generation for each in marks):  # An old copy of the peer has only earlier ones.
+                self._reverted_generation = 0
             return True
         return False
 
