@@ -228,3 +228,32 @@ def test_traffic_is_attributed_to_a_revoked_token_but_not_to_an_unsigned_one():
     authorizer = Authorizer((KEY,), revoked=["shop"])
 
     assert [authorizer.token_name(each) for each in (credential.token, credential.token[:-1], b"")] == ["shop", "", ""]
+
+
+def transaction(*operations, **fields) -> Transact:
+    return Transact(ID, "", 1, "any", tuple(KeyOperation(bucket, b"k", kind) for bucket, kind in operations), **fields)
+
+
+@pytest.mark.parametrize(
+    ("denied", "reason"),
+    [
+        (transaction(("carts", "put"), ("orders", "put")), "may not write to the bucket orders"),
+        (transaction(("carts", "put"), ("secrets", "check")), "may not read the bucket secrets"),
+        (transaction(("orders", "get"), reserves=True), "may not write to the bucket orders"),
+    ],
+)
+def test_every_operation_of_every_transaction_needs_its_permission(denied, reason) -> None:
+    authorizer, text = Authorizer((KEY,), ()), token(reads=("orders",), writes=("carts",))
+    assert judged(authorizer, transaction(("carts", "put"), ("orders", "check")), text) is None
+
+    assert reason in judged(authorizer, denied, text).reason
+
+
+def test_a_client_cannot_use_the_idempotency_keys_of_another_token() -> None:
+    authorizer = Authorizer((KEY, None), ())
+    credential = shown(token(writes=("carts",)))
+    requests = [transaction(token=each, token_name="other") for each in (credential, credential, b"")]
+
+    names = [each.token_name for each in authorizer.authorize(requests, NOW_S)[0]]
+
+    assert names == [authorizer.token_name(credential)] * 2 + [""]

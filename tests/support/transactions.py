@@ -8,6 +8,8 @@ from zdynamo.protocol.keyspace import RECORDS_BUCKET, bucket_range, storage_key
 from zdynamo.protocol.peer import Forward, Forwarded, Ping, Pong
 from zdynamo.protocol.steps import KeyStep
 
+PASSES_MAX = 200
+
 
 def operation(kind, key, **fields):
     return KeyOperation(BUCKET, key, kind, **fields)
@@ -53,7 +55,7 @@ class Coordinators(Owners):
 
     def settle(self):
         """Deliver all messages that are not withheld, and run the timers that are due."""
-        while True:
+        for _ in range(PASSES_MAX):
             for name in self.names:
                 self.step(name, Tick())
                 if self.nodes[name].continuations.waiting:  # As at the end of a turn.
@@ -65,6 +67,7 @@ class Coordinators(Owners):
                 return
             self.steps += [step for *ends, message in messages if "b" in ends and (step := step_in(message))]
             self.deliver(messages)
+        raise AssertionError("the nodes keep exchanging messages")
 
     def wait(self, ms):
         for _ in range(0, ms, 100):

@@ -81,6 +81,7 @@ class ReplicaState(Struct, array_like=True, frozen=True):
     siblings: tuple[SiblingState, ...] = ()
     waits: str = ""  # why a deleted or expired record has not been reaped yet
     hint: str = ""  # comma-separated IDs of the owners for which the record is stored as a hint
+    held: str = ""  # describes the transaction that holds the key, and what its release waits for
 
 
 class Explained(Struct, array_like=True, tag=10, frozen=True):

@@ -64,8 +64,9 @@ from zdynamo.protocol.peer import (
 from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
 from zdynamo.protocol.steps import KeyStep, StepResponse
 from zdynamo.protocol.traces import is_context, is_sampled
+from zdynamo.protocol.transactions import Transact
 
-Traced = DataRequest | ChunkRequest
+Traced = DataRequest | ChunkRequest | Transact
 OPEN_MAX = 4_096  # Maximum number of open spans. Further requests are not traced.
 EXPIRY_INTERVAL_MS = 1_000  # Interval between scans for expired spans.
 DEADLINE_MS_MAX = 60_000  # Maximum lifetime of a span, regardless of the request's deadline.
@@ -190,10 +191,9 @@ class Tracer:
     def _open_request(self, key: RequestKey, request: Traced, trace: bytes, deadline_ms: int, now_ms: int) -> bytes:
         """Open a span for a client request. Return its context, or empty bytes if no span was opened."""
         name = f"zdynamo.{REQUEST_TYPES[type(request)].name}"
-        if isinstance(request, ChunkRequest):
-            return self._open(
-                key, name, {BUCKET: request.bucket, REQUESTS: len(request.keys)}, trace, deadline_ms, now_ms
-            )
+        if isinstance(request, ChunkRequest | Transact):
+            count = len(request.operations if isinstance(request, Transact) else request.keys)
+            return self._open(key, name, {BUCKET: request.bucket, REQUESTS: count}, trace, deadline_ms, now_ms)
         attributes = of_key(request.bucket, request.key)
         if isinstance(request, WriteRequest):
             attributes[ATTEMPT] = request.attempt

@@ -1,6 +1,6 @@
 import pytest
 from msgspec.structs import replace
-from support.nodes import WALL_MS
+from support.nodes import WALL_MS, LoneNode, responses, view
 from support.transactions import Coordinators, operation, puts
 
 from zdynamo.core.transactions.coordinator import PATIENCE_MS
@@ -9,17 +9,22 @@ from zdynamo.protocol.client import (
     Found,
     IdempotencyKeyReused,
     KeyOperation,
+    OutcomeUnknown,
     Overloaded,
+    QuorumNotMet,
     Refused,
     Stale,
+    Transact,
     Transacted,
     TransactionFailed,
 )
-from zdynamo.protocol.levels import OLDEST
+from zdynamo.protocol.levels import NEWEST, OLDEST
+from zdynamo.protocol.peer import Forwarded
 from zdynamo.protocol.refusals import RefusalCause
-from zdynamo.protocol.steps import Decide, Decided, Hold
+from zdynamo.protocol.steps import Decide, Decided, Finish, Hold, Release
 from zdynamo.protocol.transactions import TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX
 
+B_OWNS_NOTHING = "ac", "abc"  # It then cannot propose a step itself if the owners fail.
 WITHDRAWAL = (operation("put", b"x", value=b"paid"), operation("increment", b"y", by=-1, minimum=0))
 INCREMENTS = (operation("increment", b"x", by=1), operation("increment", b"y", by=1))
 GETS = (operation("get", b"x"), operation("get", b"y"))
@@ -27,6 +32,16 @@ GETS = (operation("get", b"x"), operation("get", b"y"))
 
 def deposit(owners):
     assert type(owners.transact([operation("increment", b"y", by=1)], via="a")) is Transacted
+
+
+def answer_withheld(owners, failure, count=100):
+    """Respond to up to `count` of b's withheld steps in place of their proposers. Return those steps."""
+    taken = []
+    while len(taken) < count and (forwards := owners.take_withheld()):
+        taken += forwards
+        owners.deliver([(to, "b", Forwarded(each.request, failure)) for _, to, each in forwards])
+        owners.settle()
+    return taken
 
 
 @pytest.mark.parametrize("via", "ab")
@@ -59,6 +74,16 @@ def test_nothing_is_decided_before_every_key_is_held():
     owners.settle()
 
     assert (len(owners.intents()), owners.sent(Decide), owners.response(request)) == (1, [], None)
+
+
+def test_the_response_does_not_wait_for_the_releases_but_the_finish_does():
+    owners = Coordinators(*B_OWNS_NOTHING)
+    owners.withheld = Release
+
+    response = owners.transact(puts(b"1"))
+    answer_withheld(owners, QuorumNotMet(bytes(16), 2, 1))
+
+    assert (type(response), owners.sent(Finish)) == (Transacted, [])
 
 
 def test_a_failed_condition_names_the_first_such_operation_and_changes_nothing():
@@ -122,6 +147,20 @@ def test_a_waiter_completes_the_commit_of_a_silent_coordinator_after_the_patienc
     assert owners.nodes["a"].counters["transactions.resolved_commits"] == 2
 
 
+def test_a_waiter_releases_nothing_until_its_fence_succeeds():
+    owners = Coordinators(*B_OWNS_NOTHING)
+    owners.withheld = Decided
+    owners.begin(puts(b"1"))
+    resolver = owners.nodes["b"]._proposer.waiting.resolver
+    owners.withheld = (Decide, Decided)
+
+    owners.apply("b", resolver.resolve(b"\0\0\x05exactx", owners.intents()[0]))
+    owners.withheld = Decide
+    assert answer_withheld(owners, Overloaded(bytes(16), 1))
+
+    assert owners.values() == [b"1", b"1"]
+
+
 def test_an_older_transaction_does_not_wait_for_a_younger_one():
     owners = Coordinators()
     ticket = owners.transact(GETS, via="c").ticket
@@ -132,6 +171,52 @@ def test_an_older_transaction_does_not_wait_for_a_younger_one():
     assert type(owners.transact(puts(b"older"), via="c", ticket=ticket)) is Transacted
     owners.resume()
     assert (type(owners.response(younger)), owners.values()) == (Transacted, [b"younger"] * 2)
+
+
+def test_an_unanswered_decide_has_an_unknown_outcome_and_keeps_the_intents():
+    owners = Coordinators(*B_OWNS_NOTHING)
+    owners.withheld = Decide
+    request = owners.begin(puts(b"1"))
+
+    owners.deliver(answer_withheld(owners, OutcomeUnknown(request.request, 2, 1)))
+    owners.settle()
+
+    assert (type(owners.response(request)), owners.sent(Release)) == (OutcomeUnknown, [])
+    assert owners.values() == [b"1", b"1"]
+
+
+def test_a_refused_decide_does_not_settle_an_earlier_unknown_one():
+    owners = Coordinators(*B_OWNS_NOTHING)
+    owners.withheld = Decide
+    request = owners.begin(puts(b"1"))
+
+    answer_withheld(owners, OutcomeUnknown(request.request, 2, 1), count=2)  # Both owners.
+    assert answer_withheld(owners, Overloaded(request.request, 1))
+
+    assert (type(owners.response(request)), len(owners.intents())) == (OutcomeUnknown, 2)
+
+
+def test_the_keys_are_released_at_once_if_the_only_decide_is_refused():
+    owners = Coordinators(*B_OWNS_NOTHING)
+    owners.withheld = Decide
+    request = owners.begin(puts(b"1"))
+
+    answer_withheld(owners, QuorumNotMet(request.request, 2, 1))
+
+    assert (type(owners.response(request)), owners.intents()) == (QuorumNotMet, [])
+
+
+def test_a_hold_with_an_unknown_outcome_commits_nothing():
+    owners = Coordinators(*B_OWNS_NOTHING)
+    owners.withheld = Hold
+    request = owners.begin(puts(b"1"))
+    owners.deliver([owners.in_flight.pop()])
+    owners.settle()
+    assert len(owners.intents()) == 1
+
+    answer_withheld(owners, OutcomeUnknown(request.request, 2, 1))
+
+    assert (type(owners.response(request)), owners.intents(), owners.values()) == (QuorumNotMet, [], [None, None])
 
 
 def test_an_old_request_gets_a_time_that_succeeds():
@@ -319,3 +404,11 @@ def test_a_locked_read_of_too_many_bytes_is_refused():
 
     assert "read at most 32768" in owners.transact(GETS).reason
     assert owners.intents() == []
+
+
+def test_an_idempotency_key_has_no_outcome_in_a_cluster_without_linearizable_buckets():
+    node = LoneNode(replace(view(), level=NEWEST))
+
+    [response] = responses(node.submit(Transact(bytes(16), "", 1_000, "b", (), WALL_MS, idempotency_key=b"i")))
+
+    assert type(response) is Absent

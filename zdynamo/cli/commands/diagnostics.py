@@ -32,8 +32,9 @@ def slowlog(
 ) -> None:
     """Show the latest slow requests and stalls, with their causes.
 
-    Each node remembers the requests and stalls that took at least 100 ms. WAITED FOR is the node's disk, a peer, or the
-    node itself, which was paused or busy. BUCKET and KEY are shown only if your token may read that bucket.
+    Each node remembers the requests and stalls that took at least 100 ms. WAITED FOR is the node's disk, a peer, a
+    transaction that held a key, or the node itself, which was paused or busy. BUCKET and KEY are shown only if your
+    token may read that bucket.
 
     Example: zdynamo slowlog --limit 50
     """

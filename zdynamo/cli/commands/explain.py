@@ -99,6 +99,9 @@ def show(key: str, document: KeyExplanation) -> None:
     if waiting:
         print("\ntombstones or expired values are waiting to be removed", flush=True)
         show_table(("NODE", "REASON"), waiting)
+    if held := [(replica.name, replica.held) for replica in document.replicas if replica.held]:
+        print("\na transaction holds the key, so other calls wait", flush=True)
+        show_table(("NODE", "HELD"), held)
 
 
 def _replica_row(replica: ReplicaSummary, numbers: dict[str, int]) -> tuple[object, ...]:

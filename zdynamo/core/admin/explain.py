@@ -11,11 +11,17 @@ from zdynamo.core.pending import Operation, answer
 from zdynamo.core.records.hybrid_clock import wall_ms_of
 from zdynamo.core.records.lifetimes import as_read
 from zdynamo.core.records.record import Record, Sibling, current, digest_of
-from zdynamo.core.records.register import register_in
+from zdynamo.core.records.register import Intent, Register, register_in
 from zdynamo.errors import Malformed
 from zdynamo.protocol.client import Explain, Explained, ReplicaState, SiblingState
 from zdynamo.protocol.cluster import NodeId
-from zdynamo.protocol.keyspace import is_storage_key, partition_of_storage_key, storage_key
+from zdynamo.protocol.keyspace import (
+    RECORDS_BUCKET,
+    is_storage_key,
+    partition_of,
+    partition_of_storage_key,
+    storage_key,
+)
 from zdynamo.protocol.peer import Inspect, Inspected, ReplicaRefused
 
 TIMEOUT_FACTOR = 5  # The timeout of `Inspect`, as a multiple of `replica_timeout_ms`.
@@ -94,6 +100,7 @@ class Explanations(Service):
         copy, partition = self._replica.load(key), self._partitions.of(key)
         record = copy.record
         dead = bool(copy.encoded) and self._replica.is_dead(key, record)
+        register = _register_in(record)
         return ReplicaState(
             self._placement.me,
             reachable=True,
@@ -102,10 +109,23 @@ class Explanations(Service):
             digest=digest_of(copy.encoded),
             clock=record.clock.entries,
             cloud=record.clock.cloud,
-            siblings=_register_state(record) or _sibling_states(record),
+            siblings=_register_state(record, register) if register.stamp else _sibling_states(record),
             waits=self._pending_reason(key) if partition.owned and dead else "",
             hint=",".join(self._replica.hints.targets_of(key)),
+            held=self._describe_hold(register.intent) if register.intent else "",
         )
+
+    def _describe_hold(self, intent: Intent) -> str:
+        placement = self._placement
+        partition = partition_of(RECORDS_BUCKET.encode(), intent.record_key, placement.partitions)
+        owners = placement.readers[partition]
+        age_ms = max(0, self._clock.wall_ms - intent.due_ms + intent.patience_ms)
+        awaited = f"its record in partition {partition}, on {placement.names(owners)}"
+        if intent.due_ms > self._clock.wall_ms:
+            awaited = "the transaction's client" if intent.is_reservation else "the transaction's coordinator"
+        elif down := placement.names_of_down(owners):
+            awaited += f" (down: {down})"
+        return f"for {age_ms} ms, waiting for {awaited}"
 
     def _reply(self, operation: Explanation) -> list[Effect]:
         self._pending.drop(operation)
@@ -115,14 +135,15 @@ class Explanations(Service):
         return answer(operation.client, replace(explained, replicas=(*owners, *fallbacks)))
 
 
-def _register_state(record: Record) -> tuple[SiblingState, ...]:
-    """Describe the value inside a register, or return () if the record is not a valid register."""
+def _register_in(record: Record) -> Register:
+    """Return an empty register if the record is not a valid one."""
     try:
-        register = register_in(record)
+        return register_in(record)
     except Malformed:
-        return ()
-    if not register.stamp:
-        return ()
+        return Register()
+
+
+def _register_state(record: Record, register: Register) -> tuple[SiblingState, ...]:
     state = SiblingState(
         record.siblings[0].dot, register.written_ms, register.expires_ms, not register.version, register.content_type,
         len(register.value), b"", register.version,

@@ -2,14 +2,15 @@
 
 To keep fast requests cheap, nothing follows a request through the node. Instead, the driver calls `sample` at the start
 of a turn, before the input that may end a wait is processed. A sample adds to the total time that the node has waited
-for its disk and for each peer. The growth of these totals during a slow request shows what it probably waited for, and
-the remaining time is the node's own.
+for its disk, for each peer, and for keys that transactions hold. The growth of these totals during a slow request shows
+what it probably waited for, and the remaining time is the node's own.
 
-A *stall* is a long turn or a pause of the node, a long fsync, or a long period in which requests waited for one peer.
+A *stall* is a long turn or a pause of the node, a long fsync, or a long period in which requests waited for one peer
+or one held key.
 """
 
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from zdynamo.core.admin.request_metrics import SLOW_MS, RequestStatistics, SlowRequest
 from zdynamo.core.component import Handlers
@@ -20,15 +21,16 @@ from zdynamo.protocol.client import SLOW_ENTRIES_MAX, ReadSlowLog, SlowEntry, Sl
 
 SAMPLE_MS = 20  # The shortest interval between samples. Shorter waits are normal, and are not counted.
 CAUSE_SHARE = 0.75  # A request's causes are its longest wait, and any other of at least this share of that.
-NODE, DISK = "node", "disk"  # Every other cause is a member's ID.
-WAITING = "waiting"  # In the totals, the time in which the node has waited for its disk or any peer.
+NODE, DISK, TRANSACTION = OWN_CAUSES = "node", "disk", "transaction"  # Every other cause is a member's ID.
+WAITING = "waiting"  # In the totals, the time in which the node has waited for anything.
 
 
 class SlowLog(Service):
     """Samples what the node waits for, and reports its stalls and slow requests."""
 
-    def __init__(self, context: NodeContext, requests: RequestStatistics) -> None:
+    def __init__(self, context: NodeContext, requests: RequestStatistics, held_since_ms: Callable[[], int]) -> None:
         super().__init__(context)
+        self._held_since_ms = held_since_ms
         self.sample_due_ms = self._step.now_ms
         self._requests = requests
         self._resumed_at_ms = 0  # The end of the node's latest own stall, which must not count as a wait for others.
@@ -39,7 +41,7 @@ class SlowLog(Service):
         return {ReadSlowLog: self._read}
 
     def on_view(self, placement: Placement, before: Placement | None) -> None:
-        causes = NODE, DISK, *placement.members
+        causes = *OWN_CAUSES, *placement.members
         self._stalls = {cause: self._stalls.get(cause, deque(maxlen=SLOW_ENTRIES_MAX)) for cause in causes}
 
     def sample(self, now_ms: int, *, busy_ms: int) -> None:
@@ -51,7 +53,8 @@ class SlowLog(Service):
             self._note_stall(NODE, now_ms - busy_ms, now_ms)
             self._resumed_at_ms = now_ms
         waits = Counter[str]()
-        for cause, since_ms in (self._pending.awaited_since() | {DISK: self._store.syncs.started_at_ms}).items():
+        own = {DISK: self._store.syncs.started_at_ms, TRANSACTION: self._held_since_ms()}
+        for cause, since_ms in (self._pending.awaited_since() | own).items():
             age_ms = now_ms - max(since_ms, self._resumed_at_ms)
             if age_ms >= SAMPLE_MS:
                 waits[cause] = min(age_ms, attentive_ms)
@@ -83,7 +86,7 @@ class SlowLog(Service):
             yield SlowEntry(epoch_ms + slow.began_ms, slow.duration_ms, node, causes, slow.kind, slow.outcome, *names)
 
     def _describe(self, cause: str) -> str:
-        return cause if cause in (NODE, DISK) else f"peer {self._placement.name_of(cause)}"
+        return cause if cause in OWN_CAUSES else f"peer {self._placement.name_of(cause)}"
 
 
 def _causes_of(slow: SlowRequest) -> list[str]:

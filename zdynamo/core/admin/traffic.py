@@ -2,7 +2,7 @@
 
 The driver reports requests and responses only while `Traffic.samples` is not empty, so counting costs nothing at other
 times. As in `request_metrics.py`, a request counts on the node that receives it, whether or not it succeeds.
-Each key of a chunk counts as a request.
+Each key of a chunk or transaction counts as a request.
 """
 
 from collections.abc import Callable, Iterable
@@ -28,6 +28,7 @@ from zdynamo.protocol.client import (
     KeysListed,
     KeysSurveyed,
     ListKeys,
+    Put,
     Refused,
     SampleTraffic,
     SurveyKeys,
@@ -38,6 +39,7 @@ from zdynamo.protocol.client import (
 )
 from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX, GROUP_END, group_of
 from zdynamo.protocol.request_types import WRITE_REQUESTS
+from zdynamo.protocol.transactions import READS, Transact
 
 ROWS_MAX = 256  # Per table. A full table keeps only its leading rows.
 LEADERS = ROWS_MAX // 4  # The rows that it keeps for their requests, and as many for their bytes.
@@ -167,8 +169,7 @@ class Traffic(Service):
         self, requests: Iterable[ClientRequest], address: str, token_name: Callable[[bytes], str], began_us: int
     ) -> None:
         """Count the requests that arrived from an IP address, no earlier than `began_us`."""
-        unpacked = (requests_of(each) if isinstance(each, ChunkRequest) else [each] for each in requests)
-        for request in chain.from_iterable(unpacked):
+        for request in chain.from_iterable(map(_requests_in, requests)):
             if isinstance(request, Counted):
                 client_id = request.request[:CLIENT_BYTES].hex()
                 client = address.encode(), client_id.encode(), token_name(request.token).encode()
@@ -195,6 +196,18 @@ class Traffic(Service):
         self.samples = [sample for sample in self.samples if sample not in ended]
         self._timer.set(min((sample.ends_at_ms for sample in self.samples), default=NEVER))
         return [sample.reply(self._step.now_ms) for sample in ended]
+
+
+def _requests_in(request: ClientRequest) -> Iterable[ClientRequest]:
+    """Return a request of the same kind and size for each key."""
+    if type(request) is not Transact:
+        return requests_of(request) if isinstance(request, ChunkRequest) else [request]
+    return (
+        Get(request.request, "", 0, each.bucket, each.key, token=request.token)
+        if each.operation in READS
+        else Put(request.request, "", 0, each.bucket, each.key, each.value, "", token=request.token)
+        for each in request.operations
+    )
 
 
 def _size_of(response: ClientAnswer) -> int:

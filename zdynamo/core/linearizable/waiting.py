@@ -19,6 +19,7 @@ from zdynamo.core.linearizable.proposals import Proposal
 from zdynamo.core.linearizable.steps import is_blocked, record_in
 from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import Intent
+from zdynamo.core.timers import NEVER
 from zdynamo.protocol.client import OutcomeUnknown, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer
@@ -67,6 +68,13 @@ class Waiting(Service):
         self._continuations = context.continuations
         self.queues: dict[bytes, WaitQueue] = {}  # By storage key.
 
+    def statistics(self) -> dict[str, int]:
+        return {"transactions.waiting": sum(len(queue.commands) for queue in self.queues.values())}
+
+    def since_ms(self) -> int:
+        """Return the earliest time since which commands have been waiting for one key, or `NEVER`."""
+        return min((queue.began_ms for queue in self.queues.values() if queue.commands), default=NEVER)
+
     def arrange(self, proposal: Proposal) -> bool:
         """Add the key's waiting commands to a batch, and order it. If all are blocked, queue them and return False."""
         intent = proposal.register.intent
@@ -102,10 +110,12 @@ class Waiting(Service):
     def _add(self, key: bytes, intent: Intent, commands: list[Command]) -> None:
         queue = self.queues.get(key)
         if queue is None or queue.intent.number != intent.number:
+            since_ms = queue.began_ms if queue else self._step.now_ms
             commands = self._remove(key) + commands
             left_ms = min(intent.patience_ms, intent.due_ms - self._clock.wall_ms)  # Whatever the clocks say.
             queue = self.queues[key] = WaitQueue(key, intent, self._step.now_ms + left_ms)
             self._pending.add(queue, self)
+            queue.began_ms = since_ms  # A busy key passes from one intent to the next.
         queue.commands += commands
         for command in commands:
             command.has_waited = True

@@ -28,7 +28,7 @@ from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.transactions import records
 from zdynamo.core.transactions.procedures import Procedures
 from zdynamo.core.transactions.resolver import STEP_DEADLINE_MS, Resolutions
-from zdynamo.core.transactions.validation import size_of, transaction_error
+from zdynamo.core.transactions.validation import transaction_error
 from zdynamo.protocol.client import (
     Absent,
     ClientAnswer,
@@ -110,7 +110,7 @@ class Coordinator(Service):
         return self._procedures.run(self._serve(client, transaction))
 
     async def _serve(self, client: bytes, transaction: Transaction) -> None:
-        size = size_of(transaction.request)
+        size = transaction.request.size
         self._pending.unanswered += 1
         self._pending.bytes_in_flight += size
         response = await self._run(transaction)
@@ -223,6 +223,8 @@ class Coordinator(Service):
     async def _look_up(self, transaction: Transaction) -> ClientAnswer | None:
         """Return the outcome that is stored under the idempotency key."""
         request, fence = transaction.request, Decide(transaction.attempt_id, self._clock.wall_ms)
+        if self._buckets.kind_of(RECORDS_BUCKET) != "linearizable":  # The cluster has never had such a bucket.
+            return Absent(request.request, b"")
         [decided] = await self._procedures.ask([self._record_step(transaction, fence)])
         if type(decided) is not Decided:
             return _not_committed(decided)

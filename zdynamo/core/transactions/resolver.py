@@ -3,14 +3,18 @@
 Nothing is retried here. The waiting commands and the sweep call again for as long as an intent or a record remains.
 """
 
+from collections.abc import Iterator
+
+from zdynamo.common.plurals import counted
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect
-from zdynamo.core.records.register import Intent
+from zdynamo.core.records.register import Intent, decode_register
 from zdynamo.core.transactions.procedures import Procedure, Procedures
-from zdynamo.protocol.keyspace import RECORDS_BUCKET, split_storage_key
+from zdynamo.protocol.keyspace import RECORDS_BUCKET, partition_of, split_storage_key
 from zdynamo.protocol.steps import Decide, Decided, Finish, KeyStep, Release, StepDone, TransactionRecord
 
 STEP_DEADLINE_MS = 5_000  # Of the steps for which no client waits.
+BLOCKED_KEYS_MAX = 1_000  # Further ones are not reported.
 OVERLAP_MS = 1_000  # After this time, a repeated call starts another procedure, because a message may have been lost.
 
 
@@ -21,6 +25,21 @@ class Resolutions(Service):
         super().__init__(context)
         self._procedures = procedures
         self._began_at_ms: dict[tuple[bytes, bytes], int] = {}  # The work in progress, by storage key and attempt.
+        self._blocked: dict[bytes, Intent] = {}  # The intents whose latest fence has failed, by storage key.
+
+    def statistics(self) -> dict[str, int]:
+        self._forget_released()
+        return {"transactions.blocked_keys": len(self._blocked)}
+
+    def notices(self) -> Iterator[str]:
+        self._forget_released()
+        if self._blocked:
+            placement = self._placement
+            keys = {intent.record_key for intent in self._blocked.values()}
+            partitions = {partition_of(RECORDS_BUCKET.encode(), key, placement.partitions) for key in keys}
+            remedy = placement.remedy_for({owner for each in partitions for owner in placement.readers[each]})
+            blocked = counted(len(self._blocked), "key is", "keys are")
+            yield f"{blocked} held by transactions whose records are unavailable: {remedy or 'see the other notices'}"
 
     def resolve(self, key: bytes, intent: Intent) -> list[Effect]:
         """Fence the attempt of an intent, and then release its storage key."""
@@ -54,7 +73,10 @@ class Resolutions(Service):
             [KeyStep(attempt_id, "", STEP_DEADLINE_MS, RECORDS_BUCKET, intent.record_key, fence)]
         )
         if type(decided) is not Decided:
+            if len(self._blocked) < BLOCKED_KEYS_MAX:
+                self._blocked[key] = intent
             return
+        self._blocked.pop(key, None)
         _, name, user_key = split_storage_key(key)
         bucket, record = name.decode(), decided.record
         intents = record.intents if record and record.attempt_id == attempt_id else ()
@@ -62,6 +84,11 @@ class Resolutions(Service):
         self._counters["transactions.resolved_commits" if number else "transactions.resolved_aborts"] += 1
         release = Release(attempt_id, number)
         await self._procedures.ask([KeyStep(attempt_id, "", STEP_DEADLINE_MS, bucket, user_key, release)])
+
+    def _forget_released(self) -> None:
+        """Forget the blocked keys that another node has released."""
+        fetch = self._replica.fetch
+        self._blocked = {key: each for key, each in self._blocked.items() if decode_register(fetch(key)).intent == each}
 
     def _is_dropped(self, bucket: str, active_in_layout: int) -> bool:
         """Return True if a bucket's drop has begun. In an earlier layout, it could also be awaiting its creation."""

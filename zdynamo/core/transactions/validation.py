@@ -21,7 +21,7 @@ def transaction_error(request: Transact, limits: NodeLimits) -> str:
     operations = request.operations
     if len(operations) > TRANSACTION_KEYS_MAX or not (operations or request.idempotency_key):
         return f"the transaction has {len(operations)} operations: use 1 to {TRANSACTION_KEYS_MAX}"
-    if (size := size_of(request)) > TRANSACTION_BYTES_MAX:
+    if (size := request.size) > TRANSACTION_BYTES_MAX:
         return f"the transaction has {size} bytes of keys and values: use at most {TRANSACTION_BYTES_MAX}"
     indexes: dict[tuple[str, bytes], int] = {}
     for index, operation in enumerate(operations):
@@ -32,11 +32,6 @@ def transaction_error(request: Transact, limits: NodeLimits) -> str:
     if not request.is_locked_read and (request.reserves or any(each.operation == "get" for each in operations)):
         return "a get or a reservation cannot have writes or an idempotency key: read first, and check the versions"
     return _option_error(request)
-
-
-def size_of(request: Transact) -> int:
-    """Return the bytes that count towards `TRANSACTION_BYTES_MAX`."""
-    return sum([len(each.key) + len(each.value) + len(each.content_type) for each in request.operations])
 
 
 def _operation_error(operation: KeyOperation, limits: NodeLimits) -> str:

@@ -178,6 +178,8 @@ METRICS: dict[str, Metric] = {
     "transactions.resolved_commits": Metric(*RESOLVED, {"outcome": "committed"}),
     "transactions.resolved_aborts": Metric(*RESOLVED, {"outcome": "aborted"}),
     "transactions.swept": Metric("transactions_swept_total", "Commits that the sweep found unfinished."),
+    "transactions.waiting": Metric("requests_waiting_for_transactions", "Requests that wait for held keys."),
+    "transactions.blocked_keys": Metric("keys_blocked", "Keys held by transactions whose records are unavailable."),
     "watch.subscriptions": Metric("watch_subscriptions", "Watches and lock waiters subscribed to this node."),
     "watch.dirty_bytes": Metric("watch_pending_bytes", "Memory for changed keys that watches have yet to receive."),
     "watch.notifications": Metric("watch_notifications_total", "Changed keys reported to watches."),

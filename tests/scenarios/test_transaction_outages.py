@@ -1,0 +1,202 @@
+"""The keys of a transaction are released without an operator, and an outage does not spread to other keys."""
+
+from collections import Counter
+from functools import partial
+from itertools import count
+
+import pytest
+from support.scenarios import request_id, send_request
+
+from zdynamo.core.records.dots import BIRTH_BYTES
+from zdynamo.core.records.register import decode_register
+from zdynamo.core.transactions.records import idempotent_record_key
+from zdynamo.protocol.client import DescribeNode, KeyOperation, QuorumNotMet, Transact, Transacted
+from zdynamo.protocol.keyspace import RECORDS_BUCKET, partition_of, partition_range
+from zdynamo.protocol.peer import Forward
+from zdynamo.protocol.steps import Decide, KeyStep, Release
+from zdynamo.testkit import simulate
+
+BUCKET = "bank"
+PARTITIONS = 8
+
+
+class Bank:
+    def __init__(self, nodes=3):
+        self.sim = simulate(nodes=nodes, partitions=PARTITIONS, membership={"heartbeat_ms": 500, "ping_ms": 1_000})
+        self.simulation = self.sim.simulation
+        self.client = self.sim.client().bucket(BUCKET)
+        self.client.create_bucket(BUCKET, consistency="linearizable")
+
+    def find(self, prefix, condition):
+        """Return a key whose owners meet a condition."""
+        keys = (f"{prefix}{number}" for number in range(200))
+        return next(key for key in keys if condition(self.sim.owners(key, bucket=BUCKET)))
+
+    def transaction(self, keys, **fields):
+        operations = tuple(KeyOperation(BUCKET, key.encode(), "increment", by=1) for key in keys)
+        return Transact(request_id(), "", 5_000, BUCKET, operations, self.simulation.now("a").wall_ms, **fields)
+
+    def with_record_on(self, keys, condition):
+        """Return a transaction with an idempotency key, whose record has owners that meet a condition."""
+        buckets = self.simulation.nodes["a"].node.buckets
+        for number in count():
+            request = self.transaction(keys, idempotency_key=b"%d" % number)
+            partition = partition_of(RECORDS_BUCKET.encode(), idempotent_record_key(request, buckets), PARTITIONS)
+            if condition(self.sim.ring().owners[partition]):
+                return request
+
+    def run_until_sent(self, coordinator, request, kind):
+        """Run a transaction until its coordinator sends a step, whose frame is delayed for good."""
+        seen = []
+
+        def delay(sender, messages):
+            steps = [each.message for each in messages if type(each) is Forward and type(each.message) is KeyStep]
+            if sender == coordinator and any(
+                type(each.step) is kind and each.request == request.request for each in steps
+            ):
+                seen.append(sender)
+                return 10**9
+            return 0
+
+        self.simulation.frame_filters.append(delay)
+        self.simulation.request(coordinator, request, lambda _: None)
+        self.sim.run_until(lambda: bool(seen), 2_000)
+
+    def leftovers(self):
+        """Return the number of intents and unfinished records on the running nodes."""
+        stores = [process.node.store for process in self.simulation.nodes.values()]
+        stored = [value for store in stores for _, value in store.scan(b"\0", partition_range(PARTITIONS)[0])]
+        return sum(bool(decode_register(value[BIRTH_BYTES:]).sweep_at_ms) for value in stored)
+
+    def notices(self, name):
+        return send_request(self.simulation, name, DescribeNode(request_id(), "")).notices
+
+
+def has_majority_without(down):
+    return lambda owners: len(set(owners) - set(down)) >= 2
+
+
+def lacks_majority_without(down):
+    return lambda owners: set(down) <= set(owners)
+
+
+def two_owners_and_a_key(bank):
+    """Return two owners of one partition, and a key whose first owner is another node and that does not need them."""
+    down = bank.sim.owners("any", bucket=BUCKET)[:2]
+    return down, bank.find("key", lambda owners: has_majority_without(down)(owners) and owners[0] not in down)
+
+
+@pytest.mark.parametrize(("step", "value"), [(Decide, None), (Release, 1)])
+def test_the_sweep_completes_the_transaction_of_a_dead_coordinator(step, value):
+    bank = Bank()
+    keys = [bank.find(prefix, lambda owners: owners[0] != "a") for prefix in "xy"]
+    bank.run_until_sent("a", bank.transaction(keys), step)
+    bank.sim.kill("a")
+    assert bank.leftovers()
+
+    bank.sim.run_until(lambda: not bank.leftovers(), 30_000)
+
+    assert [bank.client.get(key).value for key in keys] == [value, value]
+
+
+def test_the_records_appear_in_no_list_of_buckets_and_leave_an_idle_cluster():
+    bank = Bank()
+    assert type(send_request(bank.simulation, "a", bank.transaction(["x", "y"]))) is Transacted
+    assert [each.name for each in bank.client.all_buckets()] == [BUCKET, "default"]
+
+    bank.sim.skip_time(130_000)
+    bank.sim.purge_tombstones()
+
+    assert [process.node.replica.keys for process in bank.simulation.nodes.values()] == [2, 2, 2]
+
+
+def test_a_bucket_that_is_created_again_has_new_idempotency_keys():
+    bank = Bank()
+    send_request(bank.simulation, "a", bank.transaction(["x"], idempotency_key=b"i"))
+    bank.client.drop_bucket(BUCKET, force=True)
+    bank.client.create_bucket(BUCKET, consistency="linearizable")
+
+    assert not send_request(bank.simulation, "a", bank.transaction(["x"], idempotency_key=b"i")).is_replay
+
+
+def test_during_an_outage_a_transaction_needs_only_the_partitions_of_its_keys():
+    bank = Bank(nodes=5)
+    down, key = two_owners_and_a_key(bank)
+    via = bank.sim.owners(key, bucket=BUCKET)[0]
+    for name in down:
+        bank.sim.pause(name)
+
+    responses = [send_request(bank.simulation, via, bank.transaction([key])) for _ in range(12)]
+
+    assert set(map(type, responses)) == {Transacted}
+
+
+def test_no_key_is_held_while_a_needed_partition_is_known_to_lack_a_majority():
+    bank = Bank(nodes=5)
+    down, key = two_owners_and_a_key(bank)
+    via = bank.sim.owners(key, bucket=BUCKET)[0]
+    requests = bank.with_record_on([key], lacks_majority_without(down)), bank.transaction([key, "any"])
+    for name in down:
+        bank.sim.kill(name)
+    for name in down:
+        bank.sim.wait_until_down(name)
+
+    responses = [send_request(bank.simulation, via, each) for each in requests]
+
+    assert [(type(each), each.reason[:5]) for each in responses] == [(QuorumNotMet, "down:")] * 2
+    assert bank.simulation.nodes[via].node.counters["transactions.attempts"] == 0
+
+
+def test_a_key_is_not_frozen_by_an_outage_that_has_not_been_detected_yet():
+    bank = Bank(nodes=5)
+    down, key = two_owners_and_a_key(bank)
+    via = bank.sim.owners(key, bucket=BUCKET)[0]
+    request = bank.with_record_on([key], lambda owners: lacks_majority_without(down)(owners) and owners[0] in down)
+    for name in down:
+        bank.sim.pause(name)
+
+    response = send_request(bank.simulation, via, request)
+    bank.sim.run(100)
+
+    assert (type(response), bank.leftovers()) == (QuorumNotMet, 0)
+    assert bank.simulation.nodes[via].node.counters["transactions.attempts"] > 0
+
+
+def test_status_reports_a_key_whose_record_is_unavailable_until_the_owners_return():
+    bank = Bank(nodes=5)
+    down, key = two_owners_and_a_key(bank)
+    via = bank.sim.owners(key, bucket=BUCKET)[0]
+    request = bank.with_record_on([key], lambda owners: lacks_majority_without(down)(owners) and owners[0] in down)
+    bank.run_until_sent(via, request, Decide)
+    for name in down:
+        bank.sim.kill(name)
+    notice = "1 key is held by transactions whose records are unavailable: start, replace or remove "
+
+    bank.sim.run_until(lambda: bank.simulation.nodes[via].node._proposer.waiting.resolver._blocked, 30_000)
+    for name in down:
+        bank.sim.wait_until_down(name)
+    assert notice + ", ".join(sorted(down)) in bank.notices(via)
+
+    bank.simulation.frame_filters.clear()
+    for name in down:
+        bank.sim.start(name)
+    bank.sim.run_until(lambda: not bank.leftovers(), 30_000)
+    assert not [each for each in bank.notices(via) if "held" in each]
+
+
+def test_sixteen_clients_that_pay_one_account_take_turns():
+    bank = Bank()
+    payments = Counter()
+
+    def pay(client, response=None):
+        if response:
+            assert type(response) is Transacted
+            payments[client] += 1
+        request = bank.transaction([f"account{client}", "shop"])
+        bank.simulation.request("abc"[client % 3], request, partial(pay, client))
+
+    for client in range(16):
+        pay(client)
+    bank.sim.run_until(lambda: payments.total() == 64, 3_000)
+
+    assert min(payments[client] for client in range(16)) >= 3
