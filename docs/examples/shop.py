@@ -15,24 +15,24 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from urllib.parse import quote
 
-from idempotency import operation_id
 from purchases import Inventory, Order, SoldOut, check_items
 from rate_limit import is_allowed
 
-from zdynamo import Client, KeyEvent, StatusEvent
-from zdynamo.errors import ConditionFailed, DeadlineExceeded, LockTimeout, NotAllowed, ZdynamoError
+from zdynamo import Client, KeyEvent, StatusEvent, Transaction
+from zdynamo.errors import LockTimeout, NotAllowed, ZdynamoError
 
 SESSION_TTL = timedelta(minutes=30)
 CART_TTL = timedelta(days=7)
 LOGINS_PER_MINUTE = 10
-ATTEMPTS_MAX = 100  # If other requests change a cart first this often, the call raises DeadlineExceeded.
+CART_ITEMS_MAX = 100
+ITEM_LENGTH_MAX = 200
+RETRY_PERIOD = timedelta(days=1)  # How long an idempotency key is kept.
 
 
 @dataclass
 class Cart:
     order_id: str  # The order that this cart will become.
     items: list[str]
-    is_closed: bool = False  # A checkout has started, so the items can no longer change.
 
 
 @dataclass
@@ -47,7 +47,7 @@ class TooManyLogins(Exception):
 
 def create_buckets(db: Client) -> None:
     """Create the buckets. If they exist, only check their types, which the application's token also permits."""
-    # One group per user, with the cart, the orders, the idempotency keys and the rate limit.
+    # One group per user, with the cart, the orders and the rate limit.
     db.create_bucket("customers", consistency="linearizable", grouped=True, exist_ok=True)
     db.create_bucket("shop-logins", consistency="linearizable", expiry_ms=SESSION_TTL, exist_ok=True)
     db.create_bucket("stock", consistency="linearizable", exist_ok=True)
@@ -96,6 +96,7 @@ class Shop:
 
     def __init__(self, db: Client) -> None:
         self.flags = Flags(db)
+        self._db = db
         self._sessions = db.bucket("shop-logins", type=str)
         self._customers = db.bucket("customers")
         self._carts = db.bucket("customers", type=Cart)
@@ -131,7 +132,10 @@ class Shop:
 
         def add(cart: Cart) -> Cart:
             items = sorted({*cart.items, item})
-            check_items(dict.fromkeys(items, 1))
+            if len(items) > CART_ITEMS_MAX or not 0 < len(item) <= ITEM_LENGTH_MAX:
+                raise ValueError(
+                    f"use up to {CART_ITEMS_MAX} items, with names of 1 to {ITEM_LENGTH_MAX} characters"
+                )
             return replace(cart, items=items)
 
         self._change_cart(user, add)
@@ -148,20 +152,35 @@ class Shop:
         if order_id is None:
             order_id = shown.order_id if (shown := self.cart(user)) else ""
 
-        def close(cart: Cart) -> Cart:
-            return replace(cart, is_closed=cart.order_id == order_id and bool(cart.items))
+        order_key = key_of(user, f"orders/{order_id}")
 
-        self._change_cart(user, close)
-        self._finish_checkout(user)
-        order = self._orders.get(key_of(user, f"orders/{order_id}")).value
-        if order and order.state != "done":  # This raises SoldOut, or finishes an order whose cart has expired.
-            self._inventory.buy(key_of(user, f"orders/{order_id}"), order.items)
+        def sell_cart(tx: Transaction) -> Order | None:
+            cart = tx.get(key_of(user, "cart"), bucket=self._carts).value
+            if not (cart and cart.items and cart.order_id == order_id):
+                return tx.get(order_key, bucket=self._orders).value
+            order = self._inventory.place(tx, order_key, dict.fromkeys(cart.items, 1))
+            following = Cart(new_id(), cart.items if order.state == "sold out" else [])
+            tx.put(key_of(user, "cart"), following, bucket=self._carts, ttl_ms=CART_TTL)
+            return order
+
+        order = self._db.run_transaction(sell_cart)
+        if order and order.state == "sold out":
+            raise SoldOut(f"order {order_id!r} needs more than is in stock")
         return list(order.items) if order else []
 
     def buy_now(self, user: str, items: dict[str, int], idempotency_key: str) -> str:
         """Sell items without a cart, as an API would, and return the order's ID. Raises: SoldOut, ValueError."""
-        order_id = operation_id(self._customers, key_of(user, f"requests/{idempotency_key}"), items, new_id())
-        self._inventory.buy(key_of(user, f"orders/{order_id}"), items)
+        check_items(items)
+
+        def sell(tx: Transaction) -> str:
+            order_id = new_id()
+            self._inventory.place(tx, key_of(user, f"orders/{order_id}"), items)
+            return order_id
+
+        order_id = self._db.run_transaction(
+            sell, bucket="customers", idempotency_key=key_of(user, idempotency_key), retention_ms=RETRY_PERIOD
+        )
+        self._inventory.buy(key_of(user, f"orders/{order_id}"), items)  # The order exists, so this only checks it.
         return order_id
 
     def restock(self, item: str, count: int, delivery_id: str | None = None) -> None:
@@ -188,29 +207,10 @@ class Shop:
         return False
 
     def _change_cart(self, user: str, change: Callable[[Cart], Cart]) -> None:
-        for _ in range(ATTEMPTS_MAX):
-            found = self._carts.get(key_of(user, "cart"))
-            cart = found.value if found.value and found.value.items else Cart(new_id(), [])
-            if cart.is_closed:
-                self._finish_checkout(user)
-                continue
-            with suppress(ConditionFailed):
-                self._carts.put(key_of(user, "cart"), change(cart), if_context=found.context, ttl_ms=CART_TTL)
-                return
-        raise DeadlineExceeded(f"other requests keep changing the cart of {user!r}: retry", may_be_applied=True)
+        def change_or_open(cart: Cart | None) -> Cart:
+            return change(cart if cart and cart.items else Cart(new_id(), []))
 
-    def _finish_checkout(self, user: str) -> None:
-        """If the cart is closed, buy it and open the next. That one keeps the items if any of them is sold out."""
-        found = self._carts.get(key_of(user, "cart"))
-        if not (cart := found.value) or not cart.is_closed:
-            return
-        following = Cart(new_id(), [])
-        try:
-            self._inventory.buy(key_of(user, f"orders/{cart.order_id}"), dict.fromkeys(cart.items, 1))
-        except SoldOut:
-            following.items = cart.items
-        with suppress(ConditionFailed):  # Another request has finished the checkout.
-            self._carts.put(key_of(user, "cart"), following, if_context=found.context, ttl_ms=CART_TTL)
+        self._carts.update(key_of(user, "cart"), change_or_open, ttl_ms=CART_TTL)
 
 
 def run() -> None:

@@ -1,5 +1,6 @@
 """The recipes in docs/examples. `test_shop.py` interrupts purchases at every call."""
 
+import asyncio
 from collections import Counter
 from contextlib import suppress
 from datetime import timedelta
@@ -7,24 +8,26 @@ from itertools import count
 from random import Random
 
 import migration
-import purchases
+import outbox
 import pytest
-from idempotency import KEY_TTL, operation_id
+import unique_key
 from migration import migrate
-from purchases import BUCKETS, ITEMS_MAX, QUANTITY_MAX, Inventory, SoldOut
+from purchases import BUCKETS, Inventory, SoldOut
 from rate_limit import is_allowed
+from support.deadlines import SETUP_MS
 from support.workers import SteppedClient, Worker
+from transfers import transfer
+from unique_key import delete_user, save_user
 
-from zdynamo.errors import RequestError, SiblingsFound
+from zdynamo.errors import ConditionFailed, OutcomeUnknown, Refused, RequestError, SiblingsFound
 
 EXACT = {"exact": {"consistency": "linearizable"}}
 HOUR_MS = 3_600_000
-pytestmark = pytest.mark.zdynamo(nodes=1, partitions=4, buckets=BUCKETS | EXACT)
+pytestmark = pytest.mark.zdynamo(nodes=1, partitions=4, buckets=BUCKETS | EXACT | outbox.BUCKETS | unique_key.BUCKETS)
 
 
 @pytest.fixture
-def db(zdynamo_simulation, monkeypatch):
-    monkeypatch.setattr(purchases, "PAUSE_S", 0)
+def db(zdynamo_simulation):
     return SteppedClient(zdynamo_simulation.client())
 
 
@@ -104,20 +107,9 @@ def test_an_order_id_is_refused_for_other_items(db):
     assert inventory.count("tea") == 4
 
 
-@pytest.mark.parametrize(
-    "items",
-    [
-        {},
-        {"": 1},
-        {"x" * 5_000: 1},
-        {"tea": 0},
-        {"tea": -1},
-        {"tea": QUANTITY_MAX + 1},
-        {str(number): 1 for number in range(ITEMS_MAX + 1)},
-    ],
-)
+@pytest.mark.parametrize("items", [{}, {"": 1}, {"tea": 0}, {"tea": -1}])
 def test_an_invalid_order_is_not_stored(db, items):
-    with pytest.raises(ValueError, match="use 1 to"):
+    with pytest.raises(ValueError, match="name at least one item"):
         Inventory(db).buy("a", items)
 
     assert not db.get("a", bucket="sales")
@@ -125,31 +117,106 @@ def test_an_invalid_order_is_not_stored(db, items):
 
 @pytest.mark.parametrize("bucket", ["stock", "orders"])
 def test_a_purchase_refuses_a_bucket_that_was_never_created(db, bucket):
-    with pytest.raises(ValueError, match="--consistency linearizable"):
+    with pytest.raises(Refused, match="linearizable"):
         Inventory(db, **{bucket: "forgotten"}).restock("delivery", {"tea": 1})
 
     assert not db.get("tea", bucket="stock") and not db.get("tea", bucket="forgotten")
 
 
-def test_an_idempotency_key_keeps_its_id_until_a_day_after_its_last_use(db, zdynamo_simulation):
-    keys, day_ms = db.bucket("exact"), KEY_TTL // timedelta(milliseconds=1)
-    ids = [operation_id(keys, "ada/k", {"a": 1, "b": 2}, "0")]
+def test_a_transfer_whose_response_is_lost_pays_once_and_never_overdraws(db, zdynamo_simulation):
+    db.put("ada", 100, bucket="exact")
+    zdynamo_simulation.lose_response()
 
-    for number, later_ms in enumerate([day_ms - HOUR_MS, day_ms - HOUR_MS, day_ms + HOUR_MS], 1):
-        zdynamo_simulation.skip_time(later_ms)
-        ids.append(operation_id(keys, "ada/k", {"b": 2, "a": 1}, str(number)))
+    with pytest.raises(OutcomeUnknown):
+        db.transact(transfer("ada", "bob", 60), bucket="exact", idempotency_key="first")
+    db.transact(transfer("ada", "bob", 60), bucket="exact", idempotency_key="first")
+    with pytest.raises(ConditionFailed):
+        db.transact(transfer("ada", "bob", 60), bucket="exact", idempotency_key="second")
+    with pytest.raises(ValueError, match="use 1 or more"):
+        transfer("ada", "bob", -60)
 
-    assert ids == ["0", "0", "0", "3"]
+    assert [db.get(name, bucket="exact").value for name in ("ada", "bob")] == [40, 60]
 
 
-def test_an_idempotency_key_is_refused_for_another_request(db):
-    keys = db.bucket("exact")
-    operation_id(keys, "ada/k", {"tea": 1}, "first")
+def test_an_address_belongs_to_one_user_until_that_user_changes_it_or_is_deleted(db):
+    def save(user_id, email, stored=None):
+        try:
+            db.transact(save_user(user_id, stored or db.get(user_id, bucket="users"), {"email": email}))
+        except ConditionFailed as error:
+            return error.bucket
 
-    with pytest.raises(ValueError, match="another request"):
-        operation_id(keys, "ada/k", {"tea": 2}, "second")
+    assert [save("1", "a@example.com"), save("2", "A@example.com"), save("1", "A@example.com")] == [
+        None,
+        "emails",
+        None,
+    ]
+    stale = db.get("1", bucket="users")
+    assert [save("1", "b@example.com"), save("2", "a@example.com")] == [None, None]
+    assert save("1", "c@example.com", stale) == "users"
+    db.transact(delete_user("1", db.get("1", bucket="users")))
 
-    assert operation_id(keys, "ada/k", {"tea": 1}, "third") == "first"
+    assert {key: found.value for key, found in db.items(bucket="emails")} == {b"a@example.com": "2"}
+
+
+def publish_events(db, accounts, count):
+    for number in range(1, count + 1):
+        for account in accounts:
+            db.run_transaction(lambda tx, at=account, number=number: outbox.publish(tx, at, f"event {number}"))
+
+
+@pytest.mark.slow
+def test_an_outbox_delivers_in_order_although_its_worker_stops_after_any_call(db):
+    for calls in count():
+        accounts, handled = [f"a/{calls}", f"b{calls}"], []
+        publish_events(db, accounts, 2)
+        worker = Worker(outbox.deliver, db, lambda *event, handled=handled: handled.append(event))
+        is_running = worker.advance(calls)
+        worker.stop()
+        outbox.deliver(db, lambda *event, handled=handled: handled.append(event))
+
+        assert list(dict.fromkeys(handled)) == [(at, number, f"event {number}") for at in accounts for number in (1, 2)]
+        assert not list(db.keys(bucket=outbox.OUTBOX))
+        if not is_running:
+            break
+    assert calls > 4
+
+
+def test_a_failing_event_delays_only_the_later_events_of_its_account(db):
+    publish_events(db, "ab", 2)
+    handled, failures = [], [OSError("the receiver is down")]
+
+    def handle(account, number, event):
+        if failures:
+            raise failures.pop()
+        handled.append(f"{account}{number}")
+
+    for _ in range(2):
+        outbox.deliver(db, handle)
+
+    assert handled == ["b1", "b2", "a1", "a2"]
+
+
+@pytest.mark.slow
+def test_the_first_three_recipes_work_with_asyncio(zdynamo_cluster):
+    handled, failures = [], [OSError("the receiver is down")]
+
+    async def handle(account, number, event):
+        if number == 2 and failures:
+            raise failures.pop()
+        handled.append(number)
+
+    async def run():
+        async with zdynamo_cluster.async_client(deadline_ms=SETUP_MS) as db:
+            await db.put("ada", 100, bucket="exact")
+            paid = await db.transact(transfer("ada", "bob", 30), bucket="exact")
+            await db.transact(save_user("7", await db.get("7", bucket="users"), {"email": "a@example.com"}))
+            await asyncio.gather(*(db.run_transaction(lambda tx: outbox.publish_async(tx, "a", 1)) for _ in range(11)))
+            for _ in range(2):
+                await outbox.deliver_async(db, handle)
+            return [each.value for each in paid], (await db.get("a@example.com", bucket="emails")).value
+
+    assert asyncio.run(run()) == ([70, 30], "7")
+    assert handled == list(range(1, 12))
 
 
 def test_refused_requests_do_not_extend_the_window_of_a_rate_limit(db, zdynamo_simulation):

@@ -7,7 +7,6 @@ from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
-import purchases
 import pytest
 from purchases import SoldOut
 from support import secured
@@ -17,13 +16,12 @@ from zdynamo.errors import OutcomeUnknown, RequestError
 
 example = SimpleNamespace(**runpy.run_path(str(Path(__file__).parents[2] / "docs" / "examples" / "shop.py")))
 pytestmark = [pytest.mark.slow, pytest.mark.zdynamo(nodes=1, partitions=4)]
-# The stock of a cart's two items. The second is found missing only after the first has been held.
+# The stock of a cart's two items.
 stocks = pytest.mark.parametrize("stock", [(2, 2), (2, 0)], ids=["in stock", "sold out"])
 
 
 @pytest.fixture
-def db(zdynamo_simulation, monkeypatch):
-    monkeypatch.setattr(purchases, "PAUSE_S", 0)
+def db(zdynamo_simulation):
     client = zdynamo_simulation.client()
     example.create_buckets(client)
     return client
@@ -75,7 +73,7 @@ def interrupted_checkouts(shop, stock):
             break
         yield sale, worker
         worker.stop()
-    assert calls > 15
+    assert calls > 5
 
 
 @stocks
@@ -100,7 +98,7 @@ def test_a_retry_completes_a_checkout_that_lost_any_response(shop, db, stock, zd
         sale.verify(db, [sale.expected])
         if not lost.is_set():
             break
-    assert nth > 5
+    assert nth > 1
 
 
 @stocks
@@ -148,7 +146,7 @@ def test_an_idempotency_key_buys_once_for_each_user_and_only_its_own_items(shop,
     shop.restock("tea", 10)
 
     ids = [shop.buy_now(user, {"tea": 2}, "key") for user in ("ada", "ada", "bob")]
-    with pytest.raises(ValueError, match="another request"):
+    with pytest.raises(ValueError, match="has other items"):
         shop.buy_now("ada", {"tea": 3}, "key")
 
     assert ids[0] == ids[1] != ids[2] and db.get("tea", bucket="stock").value == 6

@@ -23,6 +23,7 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/guide/typed.md",
         "docs/guide/modelling.md",
         "docs/guide/recipes.md",
+        "docs/guide/transactions.md",
         "docs/guide/buckets.md",
         "docs/guide/expiry.md",
         "docs/guide/ranges.md",

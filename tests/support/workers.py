@@ -3,7 +3,7 @@
 from concurrent.futures import Future
 from threading import Semaphore, Thread, current_thread
 
-CALLS = {"get", "put", "delete", "increment", "update", "range"}
+CALLS = {"get", "put", "delete", "increment", "update", "range", "get_many", "run_transaction"}
 
 
 class Stopped(BaseException):
@@ -11,7 +11,7 @@ class Stopped(BaseException):
 
 
 class SteppedClient:
-    """A client or handle that suspends a `Worker` after each call. On other threads, it does nothing more."""
+    """A client, handle or transaction that suspends a `Worker` after each call. On other threads, it does nothing more."""
 
     def __init__(self, client):
         self._client = client
@@ -21,14 +21,19 @@ class SteppedClient:
 
     def __getattr__(self, name):
         method, worker = getattr(self._client, name), current_thread()
-        if name not in CALLS or not isinstance(worker, Worker):
+        if name not in CALLS:
             return method
 
         def call(*args, **kwargs):
+            if name == "run_transaction":
+                args = [lambda tx, function=args[0]: function(SteppedClient(tx))]
+            if isinstance(kwargs.get("bucket"), SteppedClient):
+                kwargs["bucket"] = kwargs["bucket"]._client
             try:
                 return method(*args, **kwargs)
             finally:
-                worker.suspend()
+                if isinstance(worker, Worker):
+                    worker.suspend()
 
         return call
 
