@@ -145,11 +145,8 @@ def test_an_address_belongs_to_one_user_until_that_user_changes_it_or_is_deleted
         except ConditionFailed as error:
             return error.bucket
 
-    assert [save("1", "a@example.com"), save("2", "A@example.com"), save("1", "A@example.com")] == [
-        None,
-        "emails",
-        None,
-    ]
+    assert [save("1", "a@example.com"), save("2", "A@example.com")] == [None, "emails"]
+    assert save("1", "A@example.com") is None
     stale = db.get("1", bucket="users")
     assert [save("1", "b@example.com"), save("2", "a@example.com")] == [None, None]
     assert save("1", "c@example.com", stale) == "users"

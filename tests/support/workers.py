@@ -11,7 +11,7 @@ class Stopped(BaseException):
 
 
 class SteppedClient:
-    """A client, handle or transaction that suspends a `Worker` after each call. On other threads, it does nothing more."""
+    """A client, handle or transaction that suspends a `Worker` after each call. Other threads continue."""
 
     def __init__(self, client):
         self._client = client
