@@ -133,9 +133,7 @@ class Shop:
         def add(cart: Cart) -> Cart:
             items = sorted({*cart.items, item})
             if len(items) > CART_ITEMS_MAX or not 0 < len(item) <= ITEM_LENGTH_MAX:
-                raise ValueError(
-                    f"use up to {CART_ITEMS_MAX} items, with names of 1 to {ITEM_LENGTH_MAX} characters"
-                )
+                raise ValueError(f"use up to {CART_ITEMS_MAX} items, with names of 1 to {ITEM_LENGTH_MAX} characters")
             return replace(cart, items=items)
 
         self._change_cart(user, add)
