@@ -5,6 +5,7 @@ from support.reversions import durable_cluster, old_copies
 from support.scenarios import accept_loss
 
 from zdynamo.core.recovery_causes import LOSS_REMEDIES
+from zdynamo.core.store import LOST_WRITES_KEY
 from zdynamo.errors import QuorumNotMet
 from zdynamo.simulation.disk import Disk
 from zdynamo.simulation.memory_snapshot import copy_process
@@ -205,6 +206,26 @@ def test_reads_fail_after_a_second_reversion_to_processes_that_have_since_restar
 
     with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
         sim.client().get("k")
+
+
+@pytest.mark.slow
+def test_a_late_proof_of_a_truncated_log_that_was_refilled_needs_no_operator():
+    sim, owners, _ = with_missed_write(of_disk)
+    sim.stop(owners[1])
+    truncated = of_disk(sim, owners[0])
+    sim.client(via=owners[0]).put("k", "new", w=1)  # Only the fourth node hears this mark.
+    sim.run(2_500)
+    witness = stop_witness(sim, owners)
+    truncated.store.put(LOST_WRITES_KEY, b"", synced=True)
+    truncated.store.commit()
+    restart(sim, owners, {owners[0]: truncated})
+    sim.simulation.kill(owners[1])
+
+    sim.start(witness)
+    sim.run(1_000)
+    restart(sim, owners, {owners[1]: Disk()})
+
+    assert sim.client().get("k").value == "new"
 
 
 @pytest.mark.slow

@@ -61,7 +61,9 @@ class Trust:
             return StoreReverted()
         if is_reverted:  # The store has been forfeited before this proof. Any progress since must be repeated.
             owned = [each for each in self._replica.partitions.values() if each.owned]
-            if any(each.transfers or not each.cause.may_lack_fsynced_data for each in owned):
+            has_progress = any(each.transfers or not each.cause.may_lack_fsynced_data for each in owned)
+            # The recovery from a truncated log has counted only intact sources from its start.
+            if has_progress and self._startup_check.recovery_cause is not RecoveryCause.LOST_WRITES:
                 return StoreReverted(placement.view.me.generation)
             self._require_intact_sources(placement, has_forfeited=True)
         return None
