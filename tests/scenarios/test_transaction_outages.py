@@ -103,6 +103,7 @@ def test_the_records_appear_in_no_list_of_buckets_and_leave_an_idle_cluster():
     bank = Bank()
     assert type(send_request(bank.simulation, "a", bank.transaction(["x", "y"]))) is Transacted
     assert [each.name for each in bank.client.all_buckets()] == [BUCKET, "default"]
+    bank.sim.run_until(lambda: not bank.leftovers(), 1_000)
 
     bank.sim.skip_time(130_000)
     bank.sim.purge_tombstones()

@@ -4,6 +4,7 @@ from support.nodes import WALL_MS, LoneNode, responses, view
 from support.transactions import Coordinators, operation, puts
 
 from zdynamo.core.transactions.coordinator import PATIENCE_MS
+from zdynamo.core.transactions.resolver import FINISH_DELAY_MS
 from zdynamo.protocol.client import (
     Absent,
     Found,
@@ -49,6 +50,7 @@ def test_a_transaction_changes_all_keys_and_leaves_only_a_finished_record(via):
     owners = Coordinators()
 
     response = owners.transact([operation("put", b"x", value=b"1"), operation("increment", b"y", by=7)], via)
+    owners.wait(FINISH_DELAY_MS)
 
     assert [result for _, result in response.results] == [1, 7]
     assert (owners.intents(), owners.values()) == ([], [b"1", b"\x07"])
@@ -82,6 +84,7 @@ def test_the_response_does_not_wait_for_the_releases_but_the_finish_does():
 
     response = owners.transact(puts(b"1"))
     answer_withheld(owners, QuorumNotMet(bytes(16), 2, 1))
+    owners.wait(FINISH_DELAY_MS)
 
     assert (type(response), owners.sent(Finish)) == (Transacted, [])
 
@@ -291,6 +294,7 @@ def test_an_idempotency_key_is_kept_as_long_as_requested_and_at_least_a_minute(r
     owners = Coordinators()
 
     owners.transact(INCREMENTS, idempotency_key=b"i", retention_ms=retention_ms)
+    owners.wait(FINISH_DELAY_MS)
 
     [record] = owners.record_registers()
     assert kept_ms <= record.expires_ms - owners.now("a").wall_ms <= kept_ms + 1_000

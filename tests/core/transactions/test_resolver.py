@@ -4,6 +4,7 @@ from support.owners import BUCKET
 from support.transactions import Coordinators, puts
 
 from zdynamo.core.admin.slowlog import SAMPLE_MS
+from zdynamo.core.transactions.resolver import FINISH_DELAY_MS
 from zdynamo.protocol.client import DescribeNode, Explain, Get, GetDigest, ReadSlowLog, Refused, SampleTraffic
 from zdynamo.protocol.cluster import Bucket, BucketDrop, ClusterBucket
 from zdynamo.protocol.keyspace import RECORDS_BUCKET
@@ -29,6 +30,7 @@ def conclude_on_b(owners, record):
     key = b"\0\0\0" + owners.sent(Hold)[0].record_key
     owners.apply("b", owners.nodes["b"]._proposer.waiting.resolver.conclude(key, record))
     owners.settle()
+    owners.wait(FINISH_DELAY_MS)
 
 
 def test_a_key_in_a_dropped_bucket_counts_as_released():

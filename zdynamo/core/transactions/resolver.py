@@ -14,6 +14,7 @@ from zdynamo.protocol.keyspace import RECORDS_BUCKET, partition_of, split_storag
 from zdynamo.protocol.steps import Decide, Decided, Finish, KeyStep, Release, StepDone, TransactionRecord
 
 STEP_DEADLINE_MS = 5_000  # Of the steps for which no client waits.
+FINISH_DELAY_MS = 100  # Nothing waits for a Finish, so those of this period share their messages and fsyncs.
 BLOCKED_KEYS_MAX = 1_000  # Further ones are not reported.
 OVERLAP_MS = 1_000  # After this time, a repeated call starts another procedure, because a message may have been lost.
 
@@ -25,6 +26,8 @@ class Resolutions(Service):
         super().__init__(context)
         self._procedures = procedures
         self._began_at_ms: dict[tuple[bytes, bytes], int] = {}  # The work in progress, by storage key and attempt.
+        self._finishes: list[KeyStep] = []
+        self._timer = context.timers.add(lambda: procedures.run(self._finish_records()))
         self._blocked: dict[bytes, Intent] = {}  # The intents whose latest fence has failed, by storage key.
 
     def statistics(self) -> dict[str, int]:
@@ -62,9 +65,12 @@ class Resolutions(Service):
         unreleased = {step.bucket for step, each in zip(releases, responses, strict=True) if type(each) is not StepDone}
         if all(self._is_dropped(bucket, record.layout) for bucket in unreleased):
             finish = Finish(record.attempt_id)
-            await self._procedures.ask(
-                [KeyStep(record.request, "", STEP_DEADLINE_MS, RECORDS_BUCKET, record_key, finish)]
-            )
+            self._finishes.append(KeyStep(record.request, "", STEP_DEADLINE_MS, RECORDS_BUCKET, record_key, finish))
+            self._timer.by(self._step.now_ms + FINISH_DELAY_MS)
+
+    async def _finish_records(self) -> None:
+        finishes, self._finishes = self._finishes, []
+        self._procedures.send(finishes)
 
     async def _resolve(self, key: bytes, intent: Intent) -> None:
         attempt_id = intent.attempt_id
