@@ -9,7 +9,7 @@ import pytest
 
 from zdynamo import Append, Check, Delete, Expire, Increment, Put, errors
 from zdynamo.client.api.transactions.calls import is_unchanged
-from zdynamo.client.api.transactions.methods import _calls_of, transact
+from zdynamo.client.api.transactions.methods import calls_of, transact
 from zdynamo.protocol.client import Absent, DescribeCluster
 from zdynamo.protocol.levels import OLDEST
 from zdynamo.simulation.simulator import Simulation
@@ -295,7 +295,7 @@ def test_no_reservation_outlasts_its_call(zdynamo_simulation, db, other, ending)
 @pytest.mark.parametrize("method", ["submit_get", "submit_increment"])
 def test_calls_that_wait_for_a_held_key_leave_the_health_of_nodes_and_the_window_unchanged(db, other, method):
     core = db._driver()._core
-    other._run(_calls_of(other, None, None).read_locked([("bank", b"bob")], reserves=True))
+    other._run(calls_of(other, None, None).read_locked([("bank", b"bob")], reserves=True))
     began_ms = db._now_ms()
 
     for future in [getattr(db, method)("bob", deadline_ms=2_000) for _ in range(20)]:
