@@ -113,3 +113,15 @@ def test_an_out_of_range_timestamp_is_shown_as_a_number(capsys: pytest.CaptureFi
     lines = rendered_lines(capsys, "k", explained(ReplicaState("1", True, True, 0, 1, (NEW,), (), (strange,))))
 
     assert f"1 abcdef.0.2 value x/y 1 {2**60} ms -" in lines
+
+
+def test_a_held_key_is_shown_with_what_it_waits_for(capsys) -> None:
+    held = explained(ReplicaState("1", True, held="for 7 ms, waiting for its record"), ReplicaState("2", True))
+
+    show("k", explanation(b"k", held, topology()))
+
+    assert capsys.readouterr().out.splitlines()[-3:] == [
+        "a transaction holds the key, so other calls wait",
+        "NODE  HELD",
+        "a     for 7 ms, waiting for its record",
+    ]
