@@ -16,7 +16,7 @@ from zdynamo.core.events import Effect, Event, FromClients, Now
 from zdynamo.core.node import Node
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol import codec
-from zdynamo.protocol.client import ClientAnswer, Done, Found, Get, KeysListed, SiblingValue
+from zdynamo.protocol.client import ClientAnswer, Done, Found, Get, GetKeys, KeysListed, SiblingValue
 from zdynamo.protocol.codec import FRAME_BYTES_MAX, cut
 from zdynamo.server.clock import Clock, now
 from zdynamo.server.log import Log
@@ -118,7 +118,7 @@ class SlowNode(RequestCountingNode, Clock):
 
 @contextmanager
 def slow_node():
-    """Yield a `SlowNode`, its event loop, and a function that sends it frames of one get each."""
+    """Yield a `SlowNode`, its event loop, and a function that sends it frames of one get or one chunk each."""
     with leak_checked_context() as context:
         channels, node, clients = Channels(context, "a"), SlowNode(), external_socket(context, zmq.ROUTER)
         clients.bind("inproc://clients")
@@ -127,9 +127,10 @@ def slow_node():
         client = external_socket(context, zmq.DEALER)
         client.connect("inproc://clients")
 
-        def send(frames, deadline_ms):
+        def send(frames, deadline_ms, keys=1):
+            header = bytes(16), "", deadline_ms, "default"
             for _ in range(frames):
-                client.send(codec.encode([Get(bytes(16), "", deadline_ms, "default", b"key")]))
+                client.send(codec.encode([Get(*header, b"key") if keys == 1 else GetKeys(*header, (b"key",) * keys)]))
 
         yield node, process, send
         offer(channels.sink("commands"), [END])
@@ -150,6 +151,27 @@ def test_a_turn_reads_as_much_of_a_backlog_as_takes_a_tenth_of_a_second(request_
             process.run_once()
 
         assert list(node.requests_by_turn.values()) == expected
+
+
+def test_each_key_of_a_chunk_counts_towards_the_limit_of_a_turn():
+    with slow_node() as (node, process, send):
+        send(10, deadline_ms=60_000, keys=REQUESTS_MIN // 2)
+
+        process.run_once()
+
+        assert list(node.requests_by_turn.values()) == [2]
+
+
+def test_a_request_that_arrives_during_a_backlog_can_be_read_in_the_next_turn():
+    with slow_node() as (node, process, send):
+        send(REQUESTS_MIN + 1, deadline_ms=60_000)
+        process.run_once()
+        send(1, deadline_ms=60_000)
+        node.time_ms += 1
+
+        process.run_once()
+
+        assert list(node.requests_by_turn.values()) == [REQUESTS_MIN, 2]
 
 
 @pytest.mark.parametrize(("paused_ms", "late"), [(2_400, 0), (2_600, 10)])

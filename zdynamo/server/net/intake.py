@@ -6,11 +6,13 @@ handle move into the queues of this module, which know the size and age of each 
 
 from collections import Counter, deque
 from collections.abc import Iterator
+from heapq import heappop, heappush
 
 import zmq
 
 from zdynamo.protocol import codec
 from zdynamo.protocol.client import DescribeNode
+from zdynamo.protocol.pieces import PIECE_BYTES
 from zdynamo.server.threads.channels import BATCH_BYTES_MAX, Socket, frames_of
 
 CONNECTION_BYTES_MAX = 288 * 2**20  # Above the 256 MiB that a client has in flight. Further messages are dropped.
@@ -22,7 +24,11 @@ PING = codec.encode([DescribeNode(b"", "")])[:3]
 
 
 class Intake:
-    """The waiting messages of one socket, served in rotation by connection."""
+    """The waiting messages of one socket. Invariant: `_schedule` has one entry for each queue.
+
+    Connections get equal shares of the bytes (fair queueing), so a single call passes the large frames of batch jobs.
+    A message counts as at most `PIECE_BYTES`, which bounds the number of small ones that pass it.
+    """
 
     def __init__(self, source: Socket, connection_bytes_max: int = CONNECTION_BYTES_MAX) -> None:
         self.source = source
@@ -33,6 +39,8 @@ class Intake:
         self._connection_bytes_max = connection_bytes_max
         self._bytes: Counter[bytes] = Counter()
         self._total_bytes = 0
+        self._share = 0.0  # The bytes to which a connection is entitled if it has always had a queue.
+        self._schedule: list[tuple[float, bytes]] = []  # A heap of connections, by the share at which each is due.
 
     def drain(self, arrived_at_ms: int) -> int:
         """Move the socket's messages into the queues. Return the number of messages dropped."""
@@ -50,6 +58,7 @@ class Intake:
                 continue
             if not queued:
                 self._addresses[connection] = address_of(frames[-1])
+                self._schedule_next(connection, size)
             queue = self.queues.setdefault(connection, deque())
             queue.insert(0 if parts[-1].startswith(PING) else len(queue), (parts, size, arrived_at_ms))
             self._bytes[connection] += size
@@ -65,19 +74,23 @@ class Intake:
         for _ in range(at_most):
             if not self.queues or taken_bytes >= BATCH_BYTES_MAX:
                 return
-            connection = next(iter(self.queues))
-            queue = self.queues.pop(connection)
+            _, connection = heappop(self._schedule)
+            queue = self.queues[connection]
             parts, size, queued_at_ms = queue.popleft()
+            self._share += min(size, PIECE_BYTES) / len(self.queues)
             self._bytes[connection] -= size
             self._total_bytes -= size
             self.address = self._addresses[connection]
             if queue:
-                self.queues[connection] = queue
+                self._schedule_next(connection, size=queue[0][1])
             else:
-                del self._bytes[connection], self._addresses[connection]
+                del self.queues[connection], self._bytes[connection], self._addresses[connection]
             taken_bytes += size
             self.extra_wait_ms = max(0, arrived_at_ms - queued_at_ms)
             yield [zmq.Frame(part, copy=True) for part in parts]
+
+    def _schedule_next(self, connection: bytes, size: int) -> None:
+        heappush(self._schedule, (self._share + min(size, PIECE_BYTES), connection))
 
 
 def address_of(frame: zmq.Frame) -> str:
