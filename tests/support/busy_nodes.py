@@ -52,6 +52,18 @@ class BusyNodes(Cluster):
         heappush(self._responses, (at_ms, next(self._numbers), core, event))
 
 
+class PausedNodes(BusyNodes):
+    """No node responds before `resumed_at_ms`."""
+
+    resumed_at_ms = 0
+
+    def step(self, core, event):
+        if isinstance(event, Answered) and self.now_ms < self.resumed_at_ms:
+            self._deliver(core, event, at_ms=self.resumed_at_ms)
+        else:
+            super().step(core, event)
+
+
 class FaultyOwner(BusyNodes):
     """The other nodes report the node C in `state`. If that is "down", C stays connected but never responds."""
 

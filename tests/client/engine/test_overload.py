@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from client.engine.test_core import PUT, call
 from msgspec.structs import replace
-from support.busy_nodes import BusyNodes, FaultyOwner
+from support.busy_nodes import BusyNodes, FaultyOwner, PausedNodes
 
 from zdynamo.client.engine.flow.control import RESERVED_PLACES
 from zdynamo.client.engine.flow.window import WINDOW
@@ -73,6 +73,20 @@ def test_clients_below_their_windows_do_not_multiply_a_brief_overload():
 
     assert cluster.successes(puts) == len(puts)
     assert cluster.retries <= 0.15 * cluster.first_attempts
+
+
+def test_calls_wait_unsent_while_no_node_responds_and_then_succeed():
+    cluster = PausedNodes(1_000)
+    cluster.resumed_at_ms = cluster.now_ms + 3_000
+    early = offer_at_random(cluster, per_s=20, for_ms=1_500)
+    attempts = cluster.first_attempts
+
+    late = offer_at_random(cluster, per_s=20, for_ms=1_400)
+
+    assert late
+    assert cluster.first_attempts == attempts
+    assert cluster.successes(early + late) == len(early + late)
+    assert cluster.now_ms < cluster.resumed_at_ms + 200
 
 
 def test_a_client_with_a_backlog_waits_for_a_paused_node_although_the_others_keep_up():
