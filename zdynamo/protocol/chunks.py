@@ -56,6 +56,8 @@ def columns_of(chunk: ChunkRequest) -> dict[str, Sequence[Any]]:
     columns: dict[str, Sequence[Any]] = {"request": key_requests(chunk.request, len(chunk.keys)), "key": chunk.keys}
     if isinstance(chunk, WriteKeys) and chunk.operation == "put":
         columns |= {"value": chunk.values, "content_type": chunk.content_types}
+    if isinstance(chunk, WriteKeys) and chunk.contexts:
+        columns["context"] = chunk.contexts
     return columns
 
 

@@ -1,3 +1,5 @@
+from collections import Counter
+
 import pytest
 from client.engine.test_core import GET, PUT, A, B, C, question, topology
 from msgspec.structs import replace
@@ -8,10 +10,11 @@ from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Cancelled, Complete, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.client.engine.outcomes import DeadlinePassed
-from zdynamo.protocol.chunks import key_requests
+from zdynamo.protocol.chunks import key_requests, requests_of
 from zdynamo.protocol.client import (
     KEEP_TTL,
     Absent,
+    ConditionFailed,
     Delete,
     Done,
     GetKeys,
@@ -41,13 +44,15 @@ def messages(effects):
 class Scene:
     """A core that has submitted a batch to three owners, of which A is the first."""
 
-    def __init__(self, requests=None, level=None, deadline_ms=5_000):
+    def __init__(self, requests=None, level=None, deadline_ms=5_000, *, is_linearizable=False):
         self.now_ms = 0
         self.core = ClientCore([A], client=b"client..", wall_ms=lambda: 1_000_000 + self.now_ms)
         known = topology(question(1), A, B, C)
         known = replace(known, level=level or known.level, latest_write_ms=0)
         for event in (Answered(A, known), *map(Connected, (A, B, C))):
             self.core.step(event, 0)
+        if is_linearizable:
+            self.core._routes.linearizable.add("default")
         self.batch = Batch(requests or many(), read=list, deadline_ms=deadline_ms, due_ms=deadline_ms)
         self.completions = []
         self.sent = messages(self.step(self.batch))
@@ -81,20 +86,45 @@ def test_a_batch_is_one_call_whose_results_return_in_the_order_of_the_requests(r
     [
         many(count=7),
         many(w=3),
-        many(context=b"context"),
         many(condition="absent"),
         many(ttl_ms=KEEP_TTL),
         many(trace=packed(1, 1, 1)),
         many(value=bytes(2**14 + 1)),
         many(GET, r=1),
-        [*many(), replace(PUT, bucket="other")],
-        [*many(), replace(PUT, token=b"other")],
-        [*many(), replace(PUT, ttl_ms=5)],
-        [*many(), DELETE],
     ],
 )
 def test_requests_that_a_chunk_cannot_express_are_sent_alone(requests):
     assert list(map(type, Scene(requests).sent)) == list(map(type, requests))
+
+
+@pytest.mark.parametrize(
+    "other", [replace(PUT, bucket="other"), replace(PUT, token=b"other"), replace(PUT, ttl_ms=5), DELETE]
+)
+def test_only_the_requests_with_equal_options_share_a_chunk(other):
+    chunk, alone = Scene([other, *many()]).sent
+
+    assert sorted(chunk.keys) == [each.key for each in many()]
+    assert (type(alone), alone.key) == (type(other), other.key)
+
+
+@pytest.mark.parametrize("request_", [PUT, DELETE])
+def test_each_key_of_a_chunk_has_its_own_context(request_):
+    chunk = Scene([replace(each, context=each.key) for each in many(request_)]).chunk
+
+    assert [each.context for each in requests_of(chunk)] == list(chunk.keys)
+
+
+def test_a_linearizable_chunk_may_have_a_condition_whose_failure_is_final():
+    scene = Scene(many(condition="absent"), is_linearizable=True)
+
+    effects = scene.serve(ConditionFailed(bytes(16), b"context"))
+
+    assert (scene.chunk.condition, messages(effects)) == ("absent", [])
+    assert Counter(map(type, *scene.completions)) == {ConditionFailed: 1, Done: 9}
+
+
+def test_linearizable_writes_with_contexts_are_sent_alone():
+    assert set(map(type, Scene(many(context=b"context"), is_linearizable=True).sent)) == {Put}
 
 
 def test_a_chunk_has_the_options_that_its_keys_share():

@@ -11,7 +11,18 @@ from zdynamo.core.coordinator.admission import ATTEMPT_AGE_MS_MAX
 from zdynamo.core.events import Reply, Send, Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
 from zdynamo.protocol.chunks import key_requests
-from zdynamo.protocol.client import Absent, Done, Found, GetKeys, KeysServed, OutcomeUnknown, Put, Refused, WriteKeys
+from zdynamo.protocol.client import (
+    CONTEXT_BYTES_MAX,
+    Absent,
+    Done,
+    Found,
+    GetKeys,
+    KeysServed,
+    OutcomeUnknown,
+    Put,
+    Refused,
+    WriteKeys,
+)
 from zdynamo.protocol.levels import NEWEST, OLDEST
 from zdynamo.protocol.peer import FetchReplica, FetchReplicas, ReplicaFetched, ReplicasAgreed, StoreReplicas
 from zdynamo.protocol.refusals import RefusalCause
@@ -44,6 +55,33 @@ def agreed(node, effects, kind):
 @pytest.mark.parametrize("chunk", [GETS, PUTS])
 def test_a_chunk_is_undecided_below_level_7(chunk):
     assert responses(node_at(OLDEST).submit(chunk)) == [UNDECIDED]
+
+
+def test_a_key_replaces_only_the_versions_in_its_context():
+    node = node_at(NEWEST)
+    [absent] = responses(agreed(node, node.submit(GETS), FetchReplicas))
+    [written] = responses(agreed(node, node.submit(replace(PUTS, request=request_id(10))), StoreReplicas))
+    contexts = written.results[0].context, absent.results[1].context
+
+    agreed(node, node.submit(replace(PUTS, request=request_id(20), contexts=contexts)), StoreReplicas)
+
+    [read] = responses(agreed(node, node.submit(GETS), FetchReplicas))
+    assert [len(found.siblings) for found in read.results] == [1, 2]
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"contexts": (b"one",)},
+        {"contexts": (b"", bytes(CONTEXT_BYTES_MAX + 1))},
+        {"contexts": (b"", b""), "condition": "absent"},
+        {"operation": "delete", "values": (), "content_types": (), "condition": "absent"},
+    ],
+)
+def test_a_chunk_with_invalid_contexts_or_a_misplaced_condition_is_refused(fields):
+    [refusal] = responses(node_at(NEWEST).submit(replace(PUTS, **fields)))
+
+    assert refusal.cause is RefusalCause.INVALID_ARGUMENT
 
 
 def test_the_keys_of_a_chunk_share_one_batch_and_one_response():

@@ -5,7 +5,7 @@ from support.owners import BUCKET, Owners
 
 from zdynamo.core.events import PeerUnreachable
 from zdynamo.protocol.chunks import key_requests
-from zdynamo.protocol.client import Delete, Done, OutcomeUnknown, Stale, WriteKeys
+from zdynamo.protocol.client import ConditionFailed, Delete, Done, OutcomeUnknown, Stale, WriteKeys
 from zdynamo.protocol.levels import NEWEST
 from zdynamo.protocol.linearizable import Ballots, BallotVotes
 
@@ -53,6 +53,24 @@ def test_the_response_and_the_votes_wait_for_the_fsync():
     [votes], [reply] = effects[1:]
     assert votes.after == owners.stores["b"].syncs.requested > 0
     assert reply.after == owners.stores["a"].syncs.requested > 0
+
+
+def test_a_chunk_with_a_condition_writes_only_the_absent_keys():
+    owners = prepared()
+    owners.run(owners.put("a", b"earlier", KEYS[0]), "abc")
+
+    served = owners.run(write(owners, condition="absent"), "ab")
+
+    assert list(map(type, served.results)) == [ConditionFailed, *[Done] * 7]
+    assert [owners.read("cb", key) for key in KEYS[:2]] == [b"earlier", b"1"]
+
+
+def test_a_chunk_with_contexts_is_left_to_separate_requests():
+    owners = prepared()
+
+    served = owners.response(write(owners, contexts=(b"context",) * len(KEYS)))
+
+    assert served.results == (None,) * len(KEYS)
 
 
 def test_a_retry_of_a_key_finds_its_receipt():

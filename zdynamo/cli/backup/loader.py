@@ -330,7 +330,7 @@ def _plan(
         return ()
     found = read if read is None or isinstance(read, Absent) else answer_of(read, Found)
     if kind == "linearizable":
-        writes: Sequence[WriteRequest] = _single_put(stored, now_ms, ANY_VERSION if found and overwrites else 0)
+        writes: Sequence[WriteRequest] = list(_single_put(stored, now_ms, if_absent=not (found and overwrites)))
     elif found and kind in DATA_TYPES:
         writes = _updates(stored, kind, value_of(found), now_ms, buckets[stored.bucket].expiry_ms)
     else:
@@ -357,16 +357,17 @@ def _record_failures(lines: list[Line], outcomes: list[Outcome]) -> None:
             line.error = str(error)
 
 
-def _single_put(stored: Stored, now_ms: int, version: int) -> list[Mutate]:
-    """Return the put for a linearizable bucket, unless the value has expired. Raise Refused if there are siblings.
+def _single_put(stored: Stored, now_ms: int, *, if_absent: bool) -> Iterator[Put | Mutate]:
+    """Yield the put for a linearizable bucket, unless the value has expired. Raise Refused if there are siblings.
 
-    The put carries the exact expiry time, which may be further away than the longest TTL.
+    Only a `Put` can travel in a chunk. Only a `Mutate` has an exact expiry time, which may exceed the longest TTL.
     """
-    puts = [
-        make_compare_and_set(stored.key, (kind, value), stored.bucket, version=0, expires_ms=None if at < 0 else at)
-        for kind, value, at in _at_most_one(stored, "linearizable", now_ms)
-    ]
-    return [replace(put, version=version) for put in puts]
+    for kind, value, at_ms in _at_most_one(stored, "linearizable", now_ms):
+        if at_ms > 0:
+            put = make_compare_and_set(stored.key, (kind, value), stored.bucket, version=0, expires_ms=at_ms)
+            yield put if if_absent else replace(put, version=ANY_VERSION)
+        else:
+            yield make_put(stored.key, (kind, value), stored.bucket, ttl_ms=None if at_ms else 0, if_absent=if_absent)
 
 
 def _updates(

@@ -1,4 +1,4 @@
-"""Turns the requests of a batch into calls, and combines those that differ only in keys and values into *chunks*.
+"""Turns a batch into calls, and combines the requests that differ only in keys, values and contexts into *chunks*.
 
 A chunk is one call that makes the first attempts of many keys. Whatever it does not decide continues in ordinary calls,
 so the rules for failures exist only for those (`attempts.py`):
@@ -12,13 +12,13 @@ In the last two cases, the call keeps the key's request ID and the chunk's times
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain, zip_longest
 from math import ceil
 from operator import attrgetter
 from typing import Any
 
-from msgspec.structs import fields
+from msgspec.structs import fields, replace
 
 from zdynamo.client.engine.calls import Batch, Call, Chunk, Failure, positions_of
 from zdynamo.client.engine.direct_reads import is_large_batch
@@ -31,6 +31,7 @@ from zdynamo.protocol.client import (
     CHUNK_LEVEL,
     KEEP_TTL,
     Absent,
+    ConditionFailed,
     Delete,
     Done,
     Found,
@@ -48,21 +49,20 @@ BATCH_MIN = 8  # A smaller batch gains too little.
 WRITES_MAX = 256  # In one chunk. A node serves nothing else while it writes them.
 CHUNK_BYTES_MAX = 128 * 2**10  # Of the keys and values in one chunk. For gets, the size of the values is an estimate.
 WINDOW_SHARE_MAX = 1 / 3  # Each key takes a place in the window. One chunk must leave places for other nodes.
-WINDOW_SHARE_MIN = 1 / 8  # A chunk may be this large even if fewer places are free.
-SUCCESSES = frozenset({Found, Absent, Done})
+DECIDED = frozenset({Found, Absent, Done, ConditionFailed})
 
 # The fields that a chunk has for each key, and those that its keys share. All other fields must have their defaults.
-OWN_FIELDS = ("key", "value", "content_type")
-SHARED_FIELDS = ("request", "cluster", "deadline_ms", "bucket", "ttl_ms", "trace", "token")
-OPTIONS_OF = {
-    kind: attrgetter(*(name for name in kind.__struct_fields__ if name not in OWN_FIELDS))
+OWN_FIELDS = ("key", "value", "content_type", "context")
+SHARED_FIELDS = ("request", "cluster", "deadline_ms", "bucket", "ttl_ms", "condition", "trace", "token")
+OPTIONS_OF: dict[type, Callable[[Any], object]] = {
+    kind: attrgetter("__class__", *(name for name in kind.__struct_fields__ if name not in OWN_FIELDS))
     for kind in (Get, Put, Delete)
 }
 DEFAULTS = {
     kind: {each.name: each.default for each in fields(kind) if each.name not in OWN_FIELDS + SHARED_FIELDS}
-    for kind in OPTIONS_OF
+    for kind in (Get, Put, Delete)
 }
-_key_of, _value_of, _content_type_of = map(attrgetter, OWN_FIELDS)
+_key_of, _value_of, _content_type_of, _context_of = map(attrgetter, OWN_FIELDS)
 
 
 def plan_calls(batch: Batch[Any], routes: Routes, bytes_max: int) -> None:
@@ -72,21 +72,27 @@ def plan_calls(batch: Batch[Any], routes: Routes, bytes_max: int) -> None:
     """
     positions = range(batch.planned, len(batch.requests))[: PLANNED_MAX if routes.topology else 1]
     batch.planned = positions.stop
-    requests = batch.requests[positions.start : positions.stop]
-    if not _can_share(requests, routes):
-        batch.ready += single_calls(batch, positions)
-        return
-    bytes_max = min(bytes_max, CHUNK_BYTES_MAX)
-    by_group = [_calls_of(batch, group, routes, bytes_max) for group in _groups(requests, positions, routes)]
+    by_options = defaultdict[object, list[int]](list)
+    for position, request in zip(positions, batch.requests[positions.start : positions.stop], strict=True):
+        by_options[OPTIONS_OF.get(type(request), type)(request)].append(position)
+    alone: list[int] = []
+    groups: list[list[int]] = []
+    for alike in by_options.values():
+        requests = list(map(batch.requests.__getitem__, alike))
+        if _can_share(requests, routes):
+            groups += _groups(requests, alike, routes)
+        else:
+            alone += alike
+    by_group = [_calls_of(batch, group, routes, min(bytes_max, CHUNK_BYTES_MAX)) for group in groups]
     batch.ready += filter(None, chain.from_iterable(zip_longest(*by_group)))  # The groups take turns.
+    batch.ready += single_calls(batch, sorted(alone))
 
 
-def fit_to_window(batch: Batch[Any], window_size: float, load: int) -> None:
+def fit_to_window(batch: Batch[Any], window_size: float) -> None:
     """Divide the batch's next call, a chunk, if it would take too much of the window. The rest waits for its turn."""
     positions = positions_of(batch.ready[0])
-    keys_max = ceil(min(WINDOW_SHARE_MAX * window_size, max(WINDOW_SHARE_MIN * window_size, window_size - load)))
-    if len(positions) > keys_max:
-        size = min(keys_max, ceil(len(positions) / 2))
+    if (parts := ceil(len(positions) / ceil(WINDOW_SHARE_MAX * window_size))) > 1:
+        size = ceil(len(positions) / parts)
         batch.ready[0] = _chunk_of(batch, list(positions[:size]))
         batch.ready.append(_chunk_of(batch, list(positions[size:])))
 
@@ -105,18 +111,18 @@ def single_calls(batch: Batch[Any], positions: Iterable[int]) -> list[Call[Any]]
 
 
 def record_results(chunk: Chunk, results: Sequence[Any], routes: Routes) -> tuple[dict[int, Failure], list[int]]:
-    """Pass the successes to the batch. Return the failures by index, and the positions of the unexecuted keys."""
+    """Pass the final results to the batch. Return the failures by index, and the positions of the unexecuted keys."""
     kinds, outcomes = set(map(type, results)), chunk.batch.outcomes
     if Found in kinds:
         routes.last_read_bytes = value_bytes_in([next(each for each in results if type(each) is Found)])
-    if kinds <= SUCCESSES:
+    if kinds <= DECIDED:
         outcomes.update(zip(chunk.positions, results, strict=True))
         return {}, []
     failures, unexecuted = {}, []
     for index, (position, result) in enumerate(zip(chunk.positions, results, strict=True)):
         if result is None:
             unexecuted.append(position)
-        elif type(result) in SUCCESSES:
+        elif type(result) in DECIDED:
             outcomes[position] = result
         else:
             failures[index] = result
@@ -140,20 +146,23 @@ def continuations(chunk: Chunk, indexes: Collection[int]) -> list[Call[Any]]:
 
 
 def _can_share(requests: Sequence[Any], routes: Routes) -> bool:
-    """Return True if the nodes serve chunks, and a chunk can express each of these requests."""
+    """Return True if the nodes serve chunks, and a chunk can express these requests, whose options are equal."""
     first, kind = requests[0], type(requests[0])
     if len(requests) < BATCH_MIN or kind not in OPTIONS_OF or routes.level < CHUNK_LEVEL or not routes.partitions:
-        return False
-    if kind is Get and not is_large_batch(requests, is_linearizable=first.bucket in routes.linearizable):
         return False
     if (first.trace and is_sampled(first.trace)) or (kind is Put and first.ttl_ms == KEEP_TTL):
         return False  # A traced batch shows the replicas of each key.
     if any(getattr(first, name) != default for name, default in DEFAULTS[kind].items()):
         return False
-    return set(map(type, requests)) == {kind} and len(set(map(OPTIONS_OF[kind], requests))) == 1
+    is_linearizable = first.bucket in routes.linearizable
+    if kind is Get:
+        return is_large_batch(requests, is_linearizable=is_linearizable)
+    if is_linearizable:
+        return first.condition != "unchanged" and not any(map(_context_of, requests))
+    return not first.condition  # Such a write must not be hedged, but a late chunk is.
 
 
-def _groups(requests: Sequence[Any], positions: range, routes: Routes) -> Iterable[list[int]]:
+def _groups(requests: Sequence[Any], positions: list[int], routes: Routes) -> Iterable[list[int]]:
     """Group the positions of requests by their owners and preferred node, and within a group by partition.
 
     The keys of a chunk then need the same quorum, so that none waits for a fault that only concerns another.
@@ -180,6 +189,7 @@ def _calls_of(batch: Batch[Any], positions: list[int], routes: Routes, bytes_max
     kind = type(requests[0])
     entry_bytes = max(map(len, map(_key_of, requests)))
     entry_bytes += max(map(len, map(_value_of, requests))) if kind is Put else routes.last_read_bytes * (kind is Get)
+    entry_bytes += 0 if kind is Get else max(map(len, map(_context_of, requests)))
     keys_max = min(len(requests), CHUNK_KEYS_MAX if kind is Get else WRITES_MAX, bytes_max // max(1, entry_bytes))
     if keys_max < 2 or entry_bytes > SMALL_BYTES_MAX:
         return single_calls(batch, positions)
@@ -192,16 +202,17 @@ def _chunk_of(batch: Batch[Any], positions: list[int]) -> Chunk:
     first = requests[0]
     header = first.request, first.cluster, first.deadline_ms, first.bucket, tuple(map(_key_of, requests))
     request: GetKeys | WriteKeys
-    value_bytes = 0
+    values = tuple(map(_value_of, requests)) if type(first) is Put else ()
     if type(first) is Get:
         request = GetKeys(*header, first.trace, first.token)
-    elif type(first) is Delete:
-        request = WriteKeys(*header, "delete", trace=first.trace, token=first.token)
     else:
-        values, types = tuple(map(_value_of, requests)), tuple(map(_content_type_of, requests))
-        request = WriteKeys(*header, "put", values, types, first.ttl_ms, trace=first.trace, token=first.token)
-        value_bytes = sum(map(len, values))
+        contexts = tuple(map(_context_of, requests)) if any(map(_context_of, requests)) else ()
+        request = WriteKeys(*header, "delete", trace=first.trace, token=first.token, contexts=contexts)
+        if values:
+            types = tuple(map(_content_type_of, requests))
+            options = {"ttl_ms": first.ttl_ms, "condition": first.condition}
+            request = replace(request, operation="put", values=values, content_types=types, **options)
     return Chunk(
-        request, batch=batch, positions=positions, value_bytes=value_bytes,
+        request, batch=batch, positions=positions, value_bytes=sum(map(len, values)),
         deadline_ms=batch.deadline_ms, due_ms=batch.due_ms, read=batch.read, fails_fast_at_ms=batch.fails_fast_at_ms,
     )  # fmt: skip

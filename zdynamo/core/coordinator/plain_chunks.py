@@ -9,8 +9,8 @@ from itertools import repeat
 from operator import attrgetter
 from typing import Any
 
-from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
+from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.coordinator.chunks import undecided
 from zdynamo.core.coordinator.dispatch import Dispatcher
 from zdynamo.core.events import Effect, Reply
@@ -48,8 +48,9 @@ class Collector:
 class PlainChunks(Service):
     """Serves `GetKeys` and `WriteKeys` in all buckets that are not linearizable."""
 
-    def __init__(self, context: NodeContext, dispatcher: Dispatcher) -> None:
+    def __init__(self, context: NodeContext, admission: Admission, dispatcher: Dispatcher) -> None:
         super().__init__(context)
+        self._admission = admission
         self._dispatcher = dispatcher
 
     def begin(self, client: bytes, chunk: ChunkRequest, due_ms: int) -> list[Effect]:
@@ -73,14 +74,9 @@ class PlainChunks(Service):
         """Respond after every fsync for which the response to any of the keys would have waited."""
         syncs = self._store.syncs
         if type(chunk) is GetKeys:
-            results = self._within_budget(client, results)
+            if not self._admission.reserve(client, value_bytes_in([each for each in results if type(each) is Found])):
+                return undecided(client, chunk)
             fsync = max(map(syncs.unsynced.get, keys, repeat(0)))
         else:
             fsync = max(syncs.awaited, syncs.last_commit, syncs.requested)
         return [Reply(client, KeysServed(chunk.request, (*results, *repeat(None, len(keys) - len(results)))), fsync)]
-
-    def _within_budget(self, client: bytes, results: list[Any]) -> list[Any]:
-        """Return the results, or none if the client's connection has no space for them."""
-        size = value_bytes_in([each for each in results if type(each) is Found])
-        fits = size <= SMALL_BYTES or self._congestion.clients.reserve(client, size, self._limits.in_flight_bytes_max)
-        return results if fits else []

@@ -22,7 +22,7 @@ from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.protocol.chunks import build_all, columns_of
-from zdynamo.protocol.client import KeysServed, Mutate, OutcomeUnknown, WriteKeys
+from zdynamo.protocol.client import ANY_VERSION, KeysServed, Mutate, OutcomeUnknown, WriteKeys
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.keyspace import storage_keys
 from zdynamo.protocol.linearizable import (
@@ -80,10 +80,11 @@ class LinearizableChunks(Service):
         return [*(Send(peer, message, fsync) for peer in vote.voters.peers_up), *self._advance(vote)]
 
     def _is_acceptable(self, request: WriteKeys) -> bool:
-        """Return True if no key of the chunk would be refused alone."""
+        """Return True if no key of the chunk would be refused alone, or needs its context checked."""
         return (
             self._clock.is_trusted
             and self._store.disk_space == "enough"
+            and not request.contexts
             and 0 < request.issued_ms < TIME_MS_MAX
             and max(map(len, request.values), default=0) <= VALUE_BYTES_MAX
             and max(map(len, request.content_types), default=0) <= CONTENT_TYPE_MAX
@@ -94,7 +95,8 @@ class LinearizableChunks(Service):
         placement, replica = self._placement, self._replica
         keys = storage_keys(request.bucket.encode(), request.keys, placement.partitions, placement.grouped)
         ttl_ms = self._buckets.of(request.bucket).expiry_ms if request.ttl_ms < 0 else request.ttl_ms
-        mutates = build_all(Mutate, columns_of(request), asdict(request) | {"ttl_ms": ttl_ms})
+        shared = asdict(request) | {"ttl_ms": ttl_ms, "version": 0 if request.condition else ANY_VERSION}
+        mutates = build_all(Mutate, columns_of(request), shared)
         partition, term = -1, None
         for position, (key, mutate) in enumerate(zip(keys, mutates, strict=True)):
             if key[0] << 8 | key[1] != partition:  # Clients order the keys by partition.

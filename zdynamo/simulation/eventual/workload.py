@@ -394,13 +394,15 @@ class BatchSession(Session):
 
     def _put_batch(self) -> Steps:
         ttl_ms = self._random.choice((LONG_TTL_MS, LONG_TTL_MS, *TTLS_MS))
-        yield self._batch(lambda key: self._put(key, None, ttl_ms=None if key[0] == SHORT else ttl_ms))
+        contexts = self._written if self._random.random() < 0.3 else {}
+        yield self._batch(lambda key: self._put(key, contexts.get(key), ttl_ms=None if key[0] == SHORT else ttl_ms))
 
     def _read_batch(self) -> Steps:
         yield self._batch(self._read_call)
 
     def _delete_batch(self) -> Steps:
-        yield self._batch(lambda key: self._delete(key, None))
+        contexts = self._written if self._random.random() < 0.3 else {}
+        yield self._batch(lambda key: self._delete(key, contexts.get(key)))
 
     def _batch(self, make: Callable[[Key], RecordedCall]) -> list[RecordedCall]:
         bucket, registers = self._register()[0], self._workload.plan.keys
