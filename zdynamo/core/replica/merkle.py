@@ -113,13 +113,17 @@ class MerkleTree:
         """Replace a record like `replace`, given only the hashes."""
         if self.scanned_to is None or key <= self.scanned_to:
             index = xxh3_64_intdigest(key) & self._mask
-            old = 0 if succession.tombstone == "old" else succession.old_hash
-            new = 0 if succession.tombstone == "new" else succession.new_hash
-            self._leaves[index] = (self._leaves[index] + new - old) & MASK
-            self._root = 0
-            self.records += (not old) - (not new)
+            change = succession.new_hash - succession.old_hash
             if not succession.time:  # Only registers have no hybrid time.
-                self._register_sum += succession.new_hash - succession.old_hash
+                self._register_sum += change
+            if succession.tombstone == "new":
+                change = -succession.old_hash
+                self.records -= 1
+            elif succession.tombstone or not succession.old_hash:
+                change = succession.new_hash
+                self.records += 1
+            self._leaves[index] = (self._leaves[index] + change) & MASK
+            self._root = 0
 
     @property
     def register_digest(self) -> int | None:

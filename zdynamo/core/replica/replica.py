@@ -291,10 +291,10 @@ class Replica:
         if self.buckets.dropping:
             return False
         stored = store.get(key) or NO_BIRTH
-        if not is_succession(key, stored[BIRTH_BYTES:], successor.record, succession):
+        old = stored[BIRTH_BYTES:]
+        if not is_succession(key, old, successor.record, succession):
             return False
-        size = len(stored) - BIRTH_BYTES
-        self._write_successor(key, stored[:BIRTH_BYTES] + successor.record, size, partition.tree, succession)
+        self._write_successor(key, stored[:BIRTH_BYTES] + successor.record, len(old), partition.tree, succession)
         self.clock.observe(succession.time)
         self.successors += 1
         return True

@@ -39,12 +39,11 @@ class RowCache:
     def update(self, changes: dict[bytes, bytes | None]) -> None:
         """Apply a commit to the keys that are cached. None marks a deletion."""
         values = self._values
-        for key, new in changes.items():
-            old = values.get(key)
-            if old is None:
-                continue
-            if new is not None and len(new) == len(old):
+        for key in filter(values.__contains__, changes):
+            old, new = values[key], changes[key]
+            if new is not None and len(new) <= len(old):
                 values[key] = new
+                self.size_bytes -= len(old) - len(new)
                 continue
             del values[key]
             self.size_bytes -= len(key) + len(old) + ENTRY_BYTES
