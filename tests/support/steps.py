@@ -20,6 +20,7 @@ class StepOwners(Owners):
     def __init__(self, *arguments, **limits):
         self.resolved, self.concluded = [], []  # The calls of the resolver.
         super().__init__(*arguments, **limits)
+        self.reachable = self.names
         self.issued_ms = WALL_MS + self.time_ms
 
     def resolve(self, key, intent):
@@ -49,7 +50,7 @@ class StepOwners(Owners):
     def settle(self, ms=0):
         """Let time pass on node a, and deliver all votes."""
         self.advance(ms, "a")
-        self.flow(self.names)
+        self.flow(self.reachable)
         self.step("a", Tick())
 
     def ask(self, request):

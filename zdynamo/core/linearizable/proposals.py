@@ -123,8 +123,7 @@ class Proposal:
 
         Steps are no repeats, because all steps of a transaction have its request ID.
         """
-        writes = [(each, each.mutate) for each in batch if each.mutate and not each.step]
-        responses = {(each.request, mutate.issued_ms): each.response for each, mutate in writes}
+        responses = {(each.request, each.mutate.issued_ms): each.response for each in batch if each.mutate}
         for each in self.queue:
             mutate = None if each.step else each.mutate
             each.response = responses.get((each.request, mutate.issued_ms)) if mutate else None
