@@ -13,6 +13,7 @@ from zdynamo.core.records.record import decode_stored
 from zdynamo.core.records.register import encode_register
 from zdynamo.protocol.background import PassMessage
 from zdynamo.protocol.client import Get, GetKeys, ListKeys, Refused, WriteKeys
+from zdynamo.protocol.linearizable import Accept
 from zdynamo.protocol.peer import CompareSelection, SelectionCompared
 from zdynamo.protocol.steps import Decide, Held, StepDone
 
@@ -27,10 +28,10 @@ def held(exists, operation="put", **fields):
     return owners, owners.hold(1, operation, value=b"new")
 
 
-def run_background(owners, seconds, among="abc"):
+def run_background(owners, seconds, among="abc", hold=()):
     for _ in range(seconds):
         owners.advance(1_000, among)
-        owners.flow(among, ALL)
+        owners.flow(among, ALL, hold=hold)
         owners.in_flight.clear()
 
 
@@ -54,7 +55,7 @@ def test_chunks_leave_the_key_undecided(exists):
     owners.flow("abc", ALL)
     chunk = WriteKeys(request_id(5_000), "", 5_000, BUCKET, (b"k",), "delete", issued_ms=WALL_MS + owners.time_ms)
 
-    assert owners.response(read).results == owners.run(owners.send("a", chunk), "abc").results == (None,)
+    assert owners.response(read).results == owners.response(owners.send("a", chunk)).results == (None,)
 
 
 @pytest.mark.parametrize(("exists", "operation", "is_listed"), [(False, "put", True), (True, "delete", False)])
@@ -110,10 +111,11 @@ def test_the_sweep_concludes_no_record_that_is_uncommitted():
     owners = StepOwners()
     owners.run(owners.put("a", b"x", b"other"), "abc")
     owners.propose("a", owners.key_step(Decide(attempt_id(1), owners.issued_ms, owners.record(1))))
-    assert owners.register("a").sweep_at_ms
+    stamp = owners.register("a").stamp
 
-    run_background(owners, 40, "a")
+    run_background(owners, 19, hold=Accept)
 
+    assert owners.register("a").stamp > stamp
     assert owners.concluded == []
 
 
