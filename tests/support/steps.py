@@ -75,6 +75,12 @@ class StepOwners(Owners):
     def commit(self, attempt, request=1):
         return self.decide_attempt(attempt, request, record=self.record(attempt, request))
 
+    def step(self, name, event):
+        """Step a node, and wake its continuations as the end of a turn does."""
+        super().step(name, event)
+        if self.nodes[name].continuations.waiting:
+            self.nodes[name].continuations.wake()
+
     def _start(self, name, *, had_data):
         super()._start(name, had_data=had_data)
         self.nodes[name]._proposer.waiting.resolver = self
