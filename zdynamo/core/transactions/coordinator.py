@@ -6,7 +6,7 @@ An *attempt* is one pass through these steps, and has a new ID. Others may fence
 restarts with the same *ticket*, so that it eventually becomes the oldest.
 
 Only a response to Decide permits a Release, unless the attempt has definitely not proposed a commit. While the record's
-partition has no majority, nobody can therefore release the keys. Three rules keep this from spreading an outage:
+partition has no majority, no node can therefore release the keys. Three rules keep this from spreading an outage:
 
 - No Hold is sent while a needed partition is known to lack a majority.
 - A record without an idempotency key lies in the partition of the first key.
@@ -60,7 +60,7 @@ from zdynamo.protocol.transactions import TRANSACTION_LEVEL, KeyOperation, Trans
 PATIENCE_MS = 500  # How long others wait for a first attempt, plus 1 ms for every `KEYS_PER_MS` keys.
 KEYS_PER_MS = 2
 PATIENCE_MS_MAX = 4_000  # The patience doubles up to this, after each attempt that has outlasted it.
-DECIDES_MAX = 3  # If so many have unknown outcomes, the attempt is left to its waiters and the sweep.
+DECIDES_MAX = 3  # If this many have unknown outcomes, the attempt is left to its waiters and the sweep.
 UNFINALIZED = "transactions need feature level 7: upgrade every node, and run zdynamo upgrade finalize"
 CONTENDED = "other transactions have held the keys until the deadline: retry, or use a longer deadline"
 FORGOTTEN = "the record of the transaction has expired"
