@@ -37,7 +37,12 @@ def test_runs_finalize_an_upgrade_and_restore_a_backup(kind):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "seconds", "invariant"),
-    [("eventual", 6, "no-lost-write"), ("linearizable", 6, "linearizable"), ("convergent", 12, "no-lost-update")],
+    [
+        ("eventual", 6, "no-lost-write"),
+        ("linearizable", 6, "linearizable"),
+        ("convergent", 12, "no-lost-update"),
+        ("transactions", 12, "truthful-outcomes"),
+    ],
 )
 def test_a_backup_that_lacks_acknowledged_writes_is_a_violation(kind, seconds, invariant):
     # Only some runs take their backup well before the last writes.

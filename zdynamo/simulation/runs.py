@@ -12,6 +12,7 @@ from zdynamo.simulation.latency.run import LatencyRun
 from zdynamo.simulation.linearizable.run import LinearizableRun
 from zdynamo.simulation.run_base import ProductionRun, Run, RunKind, RunPlan, RunResult
 from zdynamo.simulation.sequential.run import SequentialRun
+from zdynamo.simulation.transactions.run import TransactionRun
 
 __all__ = ["RandomRun", "RunPlan", "RunResult", "run", "story"]
 
@@ -23,6 +24,7 @@ RUNS: dict[RunKind, Callable[[RunPlan, Key | None], Run | ProductionRun]] = {
     "sequential": SequentialRun,
     "latency": LatencyRun,
     "accidents": AccidentRun,
+    "transactions": TransactionRun,
 }
 
 

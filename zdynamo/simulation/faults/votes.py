@@ -25,7 +25,7 @@ def _stall_accepts(faults: FaultSchedule) -> ActiveFault:
         is_stalled = _has_accept(messages) and faults.random.random() < STALLED_RATIO
         return faults.random.randint(most_ms // 2, most_ms) if is_stalled else 0
 
-    return ActiveFault(f"up to {most_ms} ms", faults.span(1_000, 6_000), _filter_frames(faults, delay_ms))
+    return ActiveFault(f"up to {most_ms} ms", faults.span(1_000, 6_000), filter_frames(faults, delay_ms))
 
 
 def _lose_disk_after_vote(faults: FaultSchedule) -> ActiveFault:
@@ -46,7 +46,7 @@ def _lose_disk_after_vote(faults: FaultSchedule) -> ActiveFault:
         simulation.at(simulation.time_ms, erase)
         return faults.random.choice((0, 100, 400))
 
-    return ActiveFault(name, faults.span(1_000, 4_000), _filter_frames(faults, delay_ms))
+    return ActiveFault(name, faults.span(1_000, 4_000), filter_frames(faults, delay_ms))
 
 
 def _blackout(faults: FaultSchedule) -> ActiveFault:
@@ -109,7 +109,7 @@ def _has_accept(messages: list[PeerMessage]) -> bool:
     return any(type(ballot) is Accept for message in messages for ballot in ballots_in(message))
 
 
-def _filter_frames(faults: FaultSchedule, delay_ms: FrameFilter) -> Callable[[], None]:
+def filter_frames(faults: FaultSchedule, delay_ms: FrameFilter) -> Callable[[], None]:
     """Pass all frames between peers to `delay_ms`, until the returned function is called."""
     faults.simulation.frame_filters.append(delay_ms)
     return partial(faults.simulation.frame_filters.remove, delay_ms)

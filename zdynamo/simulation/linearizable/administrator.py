@@ -28,9 +28,9 @@ class Administrator:
         self._expiry_ms = 0  # The last acknowledged setting.
         self._unknown_expiries_ms: set[int] = set()
 
-    def create_bucket(self, *, grouped: bool = False) -> Steps:
-        """Request the workload's bucket until it exists."""
-        request = ChangeBucket(UNSENT, "", 0, BUCKET, "create", "linearizable", grouped=grouped)
+    def create_bucket(self, bucket: str = BUCKET, *, grouped: bool = False) -> Steps:
+        """Request a linearizable bucket until it exists."""
+        request = ChangeBucket(UNSENT, "", 0, bucket, "create", "linearizable", grouped=grouped)
         while not (yield from self._change(request)):
             yield Pause(RETRY_MS)
 
