@@ -12,6 +12,7 @@ fails or is interrupted keeps its history and the nodes' logs, and prints their 
     tools/chaos.py --plan sequential        100,000 writes; every get must return the last one
     tools/chaos.py --plan release           a rolling upgrade, then all features for 20 minutes; requires root
     tools/chaos.py --plan power-cuts        all nodes lose their unsynced writes; requires root
+    tools/chaos.py --plan bank              transactions on five nodes, which keep the total; requires root
     tools/chaos.py --plan outages           drop packets for up to 100 s at a time; requires root
     tools/chaos.py --list
     tools/chaos.py --kills 3 --seed 7 --json

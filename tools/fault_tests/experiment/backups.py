@@ -19,6 +19,7 @@ from fault_tests.experiment.history import (
 from fault_tests.experiment.plan import Plan
 from fault_tests.faults.cluster import ChaosCluster
 from fault_tests.faults.stalls import wait_while_progressing
+from fault_tests.workloads.bank_workers import read_bank
 from fault_tests.workloads.drop_workers import read_dropped_bucket
 from fault_tests.workloads.group_workers import read_groups
 from fault_tests.workloads.linearizable_workers import read_linearizable_keys
@@ -54,6 +55,8 @@ def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]
             read_restored_keys(client, recorder, quorum=min(REPLICAS, len(names)))
             read_typed_keys(client, recorder)
             read_groups(client, recorder)
+            if plan.bank:
+                read_bank(client, plan.bank, recorder)
             if plan.drops:
                 recorder.add(RestoredBucket(read_dropped_bucket(client, plan.drops)))
         if plan.linearizable:

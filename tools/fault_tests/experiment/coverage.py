@@ -13,6 +13,7 @@ from msgspec.structs import asdict
 
 from fault_tests.experiment.history import (
     ARCHIVE,
+    BANK,
     COUNTER,
     GROUPED,
     GROUPED_LINEARIZABLE,
@@ -27,6 +28,7 @@ from fault_tests.experiment.history import (
     SLOPPY,
     STRICT,
     BackupSpan,
+    BankCall,
     Call,
     DropCheck,
     Failover,
@@ -43,7 +45,7 @@ from fault_tests.experiment.history import (
     split_at_restore,
 )
 from fault_tests.experiment.plan import KEEP_MAJORITY, Plan
-from fault_tests.verdicts import drop_verdict
+from fault_tests.verdicts import bank_verdict, drop_verdict
 from fault_tests.verdicts.linearizable_verdict import SUCCESSES_MIN, kind_of
 from fault_tests.verdicts.type_verdict import certain_removals
 from zdynamo.simulation.checks.client_invariants import Violation
@@ -82,7 +84,7 @@ class _Outcome(NamedTuple):
 
 def required_kinds(plan: Plan) -> list[str]:
     """Return the kinds of operation that must make progress. Only plans with certain workloads have any."""
-    if not (plan.upgrade_from or plan.types or plan.watches or plan.drops or plan.groups):
+    if not (plan.upgrade_from or plan.types or plan.watches or plan.drops or plan.groups or plan.bank):
         return []
     load, kinds = plan.load, list[str]()
     workers = {STRICT: round(load.strict * load.workers), LWW: round(load.lww * load.workers)}
@@ -100,6 +102,7 @@ def required_kinds(plan: Plan) -> list[str]:
         kinds += [f"{OLD} {UPGRADING}", *(f"{OLD} {kind}" for kind in weights if weights[kind])]
     kinds += _group_kinds(plan) if plan.groups else []
     kinds += [DROPS] if plan.drops else []
+    kinds += [f"{BANK} {kind}" for kind in ("transact", "run_transaction", "atomic read") if plan.bank]
     return [*kinds, *(TYPE_KINDS if plan.types else ()), *([WATCHED] if plan.watches else ())]
 
 
@@ -185,6 +188,9 @@ def _outcomes(lines: Sequence[Line]) -> Iterator[_Outcome]:
             kind = f"{line.bucket} {line.action}" + (" with ID" if line.action == "increment" and line.names else "")
             key, is_checked = (line.bucket, line.key.encode()), line.action != "remove" or id(line) in removals
             yield _Outcome(kind, key, line.end_ms, line.outcome == "ok", line.action != "get", is_checked)
+        elif isinstance(line, BankCall) and not line.is_final:
+            is_stored = bool(line.call.runs) and line.call.outcome == "committed"
+            yield _Outcome(f"{BANK} {line.kind}", bank_verdict.KEY, line.call.returned, line.is_answered, is_stored)
         elif isinstance(line, WatchCheck):
             yield _Outcome(WATCHED, ("", b""), line.end_ms, not line.problems, False)
         elif isinstance(line, DropCheck):
