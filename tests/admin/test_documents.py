@@ -22,7 +22,8 @@ def test_a_node_has_a_load_after_two_snapshots() -> None:
 
     assert a["load"]["requests_per_s"] == {
         "put": 40,
-        **dict.fromkeys(("get", "delete", "touch", "mutate", "modify", "list", "survey", "range", "other"), 0),
+        **dict.fromkeys(("get", "delete", "touch", "mutate", "modify", "transact"), 0),
+        **dict.fromkeys(("list", "survey", "range", "other"), 0),
     }
     assert a["load"]["repaired_per_s"] == {"read_repair": 0.0, "anti_entropy": 0.0, "transfer": 3.0, "handoff": 0.0}
     assert (b["load"], b["hints"]) == (None, [{"target": "c", "count": 5, "bytes": 100, "held_ms": 900}])
