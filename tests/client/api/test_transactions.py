@@ -10,6 +10,9 @@ import pytest
 from zdynamo import Append, Check, Delete, Expire, Increment, Put, errors
 from zdynamo.client.api.transactions.calls import is_unchanged
 from zdynamo.client.api.transactions.methods import calls_of, transact
+from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.outcomes import raw_outcome
+from zdynamo.client.values import value_of
 from zdynamo.protocol.client import Absent, DescribeCluster
 from zdynamo.protocol.levels import OLDEST
 from zdynamo.simulation.simulator import Simulation
@@ -370,6 +373,32 @@ def test_an_atomic_read_sees_one_moment_while_transfers_continue(zdynamo_simulat
 
     assert {sum(each) for each in seen} == {10}
     assert seen[0] != seen[-1]
+
+
+@pytest.mark.parametrize(("torn_passes", "is_locked"), [(0, False), (1, False), (3, True)])
+def test_an_atomic_read_discards_the_passes_that_a_transfer_has_interrupted(db, torn_passes, is_locked):
+    steps = calls_of(db, None, None).read_atomically([("bank", b"alice"), ("bank", b"bob")])
+    performed = []
+
+    def perform(step):
+        performed.append(type(step))
+        if type(step) is Call:
+            return db._wait(step)
+        first = db._wait(Call(step.requests[0], read=raw_outcome, deadline_ms=1_000))
+        if len(performed) <= torn_passes:
+            db.transact([Increment("alice", -1), Increment("bob")])
+        return [first, db._wait(Call(step.requests[1], read=raw_outcome, deadline_ms=1_000))]
+
+    def finish():
+        outcome = None
+        while True:
+            outcome = perform(steps.send(outcome))
+
+    with pytest.raises(StopIteration) as ended:
+        finish()
+
+    assert [value_of(state).value for state in ended.value.value] == [10 - torn_passes, torn_passes]
+    assert (Call in performed) == is_locked
 
 
 @pytest.mark.parametrize(("later", "expected"), [((0, 3), True), ((7, 3), False), ((0, 4), False)])
