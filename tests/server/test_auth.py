@@ -239,7 +239,7 @@ def transaction(*operations, **fields) -> Transact:
     [
         (transaction(("carts", "put"), ("orders", "put")), "may not write to the bucket orders"),
         (transaction(("carts", "put"), ("secrets", "check")), "may not read the bucket secrets"),
-        (transaction(("orders", "get"), reserves=True), "may not write to the bucket orders"),
+        (transaction(("secrets", "get"), reserves=True), "may not read the bucket secrets"),
     ],
 )
 def test_every_operation_of_every_transaction_needs_its_permission(denied, reason) -> None:
@@ -247,6 +247,22 @@ def test_every_operation_of_every_transaction_needs_its_permission(denied, reaso
     assert judged(authorizer, transaction(("carts", "put"), ("orders", "check")), text) is None
 
     assert reason in judged(authorizer, denied, text).reason
+
+
+def test_a_token_reserves_only_the_keys_that_it_may_write_but_reads_the_others() -> None:
+    credential = shown(token(reads=("orders",), writes=("carts",)))
+    request = transaction(("carts", "get"), ("orders", "get"), reserves=True, token=credential)
+
+    [authorized], _ = Authorizer((KEY,), ()).authorize([request], NOW_S)
+
+    assert authorized.unreserved == ("orders",)
+
+
+def test_a_token_that_only_reads_cannot_store_an_outcome() -> None:
+    authorizer, request = Authorizer((KEY,), ()), transaction(("orders", "check"), idempotency_key=b"i")
+
+    assert "may not use an idempotency key" in judged(authorizer, request, token(reads=("*",))).reason
+    assert judged(authorizer, request, token(reads=("orders",), writes=("carts",))) is None
 
 
 def test_a_client_cannot_use_the_idempotency_keys_of_another_token() -> None:

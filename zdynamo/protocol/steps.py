@@ -55,6 +55,7 @@ class Decide(Struct, array_like=True, tag=1, frozen=True):
     issued_ms: UnixMs
     record: TransactionRecord | None = None  # The outcome to store under the key.
     failure: Failure | None = None  # The outcome to store only in the request's receipt.
+    only_checks_time: bool = False  # Leave no receipt, so that the fate stays open.
 
 
 @final

@@ -61,6 +61,7 @@ class Transact(Struct, array_like=True, tag=36, frozen=True):
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
     token_name: str = ""  # the node replaces it, because each token name has its own idempotency keys
+    unreserved: tuple[str, ...] = ()  # the node replaces it with the buckets that the token may not write or reserve
 
     @property
     def size(self) -> int:

@@ -85,7 +85,8 @@ class Authorizer:
         if isinstance(request, MeasureBuckets | SampleTraffic | ReadSlowLog) and not grant.may_read(ALL):
             return replace(request, only=_readable(grant, request.only))  # Never cached, so always narrowed.
         if isinstance(request, Transact):  # Never cached, because each operation has its own bucket.
-            return replace(request, token_name=grant.name)
+            unreserved = {each.bucket for each in request.operations if not grant.may_write(each.bucket)}
+            return replace(request, token_name=grant.name, unreserved=tuple(sorted(unreserved)))
         if len(self._allowed) >= ALLOWED_MAX:
             self._allowed.clear()
         bucket = getattr(request, "bucket", "")
@@ -111,9 +112,10 @@ def _denial_reason(grant: Grant, request: ClientRequest) -> str:
     if permission == "write all":
         return "" if grant.may_write(ALL) else "may not change the cluster without write access to all buckets"
     if isinstance(request, Transact):
+        if request.idempotency_key and not grant.writes:
+            return "may not use an idempotency key without write access to a bucket: omit the key"
         needs = dict.fromkeys(
-            (each.bucket, "read" if each.operation in READS and not request.reserves else "write")
-            for each in request.operations
+            (each.bucket, "read" if each.operation in READS else "write") for each in request.operations
         )
         return next(filter(None, (_bucket_denial(grant, *need) for need in needs)), "")
     return _bucket_denial(grant, getattr(request, "bucket", ""), permission)

@@ -1,6 +1,7 @@
 import pytest
 from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, responses, view
+from support.owners import BUCKET
 from support.transactions import Coordinators, operation, puts
 
 from zdynamo.core.transactions.coordinator import PATIENCE_MS
@@ -8,6 +9,7 @@ from zdynamo.core.transactions.resolver import FINISH_DELAY_MS
 from zdynamo.protocol.client import (
     Absent,
     Found,
+    Get,
     IdempotencyKeyReused,
     KeyOperation,
     OutcomeUnknown,
@@ -20,6 +22,7 @@ from zdynamo.protocol.client import (
     TransactionFailed,
 )
 from zdynamo.protocol.levels import NEWEST, OLDEST
+from zdynamo.protocol.linearizable import TIME_MS_MAX
 from zdynamo.protocol.peer import Forwarded
 from zdynamo.protocol.refusals import RefusalCause
 from zdynamo.protocol.steps import Decide, Decided, Finish, Hold, Release
@@ -231,6 +234,17 @@ def test_an_old_request_gets_a_time_that_succeeds():
     assert type(owners.repeat(replace(request, issued_ms=stale.issued_ms))) is Transacted
 
 
+@pytest.mark.parametrize("issued_ms", [WALL_MS + 3_600_000, TIME_MS_MAX - 1])
+def test_a_request_from_the_future_gets_a_time_that_succeeds_and_leaves_no_receipt(issued_ms):
+    owners = Coordinators()
+    request = owners.begin(puts(b"1"), issued_ms=issued_ms, idempotency_key=b"i")
+    stale = owners.response(request)
+    assert (type(stale), owners.intents()) == (Stale, [])
+
+    assert type(owners.repeat(replace(request, issued_ms=stale.issued_ms))) is Transacted
+    assert [each.kept_until_ms < WALL_MS + 120_000 for each in owners.record_registers()] == [True]
+
+
 def test_an_idempotency_key_returns_the_first_results_and_memo():
     owners = Coordinators()
     first = owners.transact(INCREMENTS, idempotency_key=b"i", memo=b"first")
@@ -335,6 +349,25 @@ def test_a_reservation_keeps_its_keys_for_the_transaction_with_its_ticket():
     own = owners.transact([operation("put", b"x", version=0), operation("check", b"y", version=0)], ticket=ticket)
 
     assert (type(own), type(owners.response(other))) == (Transacted, Transacted)
+
+
+def test_the_calls_that_wait_for_a_reservation_run_when_its_transaction_fails():
+    owners = Coordinators()
+    ticket = owners.transact(GETS, reserves=True).ticket
+    get = owners.send("a", Get(owners.next_id(), "", 5_000, BUCKET, b"y"))
+    owners.settle()
+
+    own = owners.transact(WITHDRAWAL, ticket=ticket)
+
+    assert (type(own), type(owners.response(get))) == (TransactionFailed, Absent)
+
+
+def test_the_keys_of_an_unreserved_bucket_are_read_and_released():
+    owners = Coordinators()
+
+    response = owners.transact(GETS, reserves=True, unreserved=(BUCKET,))
+
+    assert (list(map(type, response.values)), owners.intents()) == ([Absent, Absent], [])
 
 
 LARGE = bytes(TRANSACTION_BYTES_MAX // 2)

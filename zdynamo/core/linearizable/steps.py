@@ -93,6 +93,8 @@ class StepExecutor(Service):
             elif type(step) is Finish:
                 self._finish(step, register)
                 command.response = StepDone(command.request)
+        if register.intent is None and (unblocked := [each for each in commands if each.response is None]):
+            self.execute(unblocked, register, key, draw)  # A failed Hold has removed the reservation that blocked them.
         self._executor.evict_receipts(register)
 
     def _hold(self, command: Command, hold: Hold, register: Register, draw: Draw) -> DataAnswer:
@@ -145,6 +147,8 @@ class StepExecutor(Service):
         request, issued_ms = command.request, decide.issued_ms
         has_outcome = bool(decide.record or decide.failure)
         stale = self._executor.check_time(register, request, issued_ms)
+        if decide.only_checks_time:
+            return _verdict(request, issued_ms, register, stale)
         if issued_ms > register.horizon_ms and not find_receipt(register, issued_ms, decide.attempt_id):
             add_receipt(register, issued_ms, decide.attempt_id, Status.APPLIED, 0, 0)
             if has_outcome and not stale and not find_receipt(register, issued_ms, request):

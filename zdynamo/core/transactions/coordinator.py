@@ -13,7 +13,7 @@ partition has no majority, no node can therefore release the keys. Three rules k
 - If no key has the owners of the record, a probe accompanies the Holds. Without its response, nothing is proposed.
 """
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import Any
 
 from msgspec import Struct, msgpack
@@ -143,6 +143,8 @@ class Coordinator(Service):
     async def _attempt(self, transaction: Transaction) -> ClientAnswer | None:
         """Hold the keys, and decide. Return the response, or None for a restart."""
         request = transaction.request
+        if refusal := await self._future_time_refusal(transaction):
+            return refusal
         self._counters["transactions.attempts"] += 1
         steps = self._holds(transaction, request.operations)
         if transaction.needs_probe:
@@ -161,6 +163,18 @@ class Coordinator(Service):
             self._abort(transaction)
             return await self._fail(transaction, held)
         return await (self._verify if request.is_locked_read else self._commit)(transaction, held)
+
+    async def _future_time_refusal(self, transaction: Transaction) -> ClientAnswer | None:
+        """Refuse a time in the future before any Hold, because the attempt's receipt would be kept until then.
+
+        The record's register decides, because its horizon can be in the future after the clocks have stepped back.
+        """
+        request = transaction.request
+        if request.issued_ms <= self._clock.latest_wall_ms + self._clock.skew_ms or request.is_locked_read:
+            return None
+        check = Decide(transaction.attempt_id, request.issued_ms, only_checks_time=True)
+        [response] = await self._procedures.ask([self._record_step(transaction, check)])
+        return None if type(response) is Decided else _not_committed(response)
 
     async def _commit(self, transaction: Transaction, held: list[Held]) -> ClientAnswer | None:
         request = transaction.request
@@ -216,6 +230,8 @@ class Coordinator(Service):
             self._abort(transaction)
             if [getattr(each, "number", 0) for each in again] != [each.number for each in held]:
                 return None
+        elif request.unreserved:
+            self._abort(transaction, set(request.unreserved))
         return Transacted(
             request.request, values=tuple(each.value for each in held if each.value), ticket=request.ticket
         )
@@ -230,13 +246,14 @@ class Coordinator(Service):
             return _not_committed(decided)
         return records.response_from(decided.record, request) if decided.record else Absent(request.request, b"")
 
-    def _abort(self, transaction: Transaction) -> None:
-        """Discard the intents of an attempt that cannot commit. Waiters resolve any that remain."""
+    def _abort(self, transaction: Transaction, buckets: Container[str] = ()) -> None:
+        """Discard the intents of an attempt that cannot commit, by default in all buckets. Waiters resolve the rest."""
         request, release = transaction.request, Release(transaction.attempt_id)
         self._procedures.send(
             [
                 KeyStep(request.request, "", STEP_DEADLINE_MS, each.bucket, each.key, release)
                 for each in request.operations
+                if not buckets or each.bucket in buckets
             ]
         )
 
