@@ -1,6 +1,6 @@
 """Listings with values complete on a client's slow link, and need few gets on a fast one."""
 
-from itertools import takewhile
+from itertools import islice, takewhile
 
 import pytest
 
@@ -51,6 +51,18 @@ def test_a_slow_link_carries_all_values_in_less_than_twice_their_transfer_time(
 
     assert read(db) == values
     assert zdynamo_simulation.time_ms - started_at_ms < 2 * count * value_bytes / bytes_per_ms
+
+
+@pytest.mark.parametrize(("value_bytes", "bytes_per_ms"), [(2_500, 100), (1_000, 40)])
+def test_a_watch_stays_in_sync_while_a_slow_link_carries_a_burst(zdynamo_simulation, value_bytes, bytes_per_ms):
+    writer, values = filled(zdynamo_simulation, 600, 1)
+    db = zdynamo_simulation.client()
+    with db.watch(prefix="k") as events:
+        assert len(list(takewhile(lambda event: event.type == "put", events))) == len(values)
+        limit_bandwidth(db, bytes_per_ms)
+        writer.put_many(dict.fromkeys(values, bytes(value_bytes)))
+
+        assert {(event.type, event.key) for event in islice(events, len(values))} == {("put", key) for key in values}
 
 
 @pytest.mark.parametrize("read", [read_items, start_watch])

@@ -6,6 +6,9 @@ BACKOFF_MS = 100  # The delay before failed reads are retried. It doubles until 
 BACKOFF_MAX_MS = 2_000
 BURST_KEYS_MIN = 8  # Fewer waiting keys are read separately.
 SEPARATE_MS = 60_000  # So are all keys for this long after a failure, because a batch waits for its slowest key.
+PROMPT_READS_MIN = 32  # So are the first keys of a burst, until this many reads have shown that the link is fast.
+PROMPT_MS = 200  # A slower read restarts that count, because a batch that misses its deadline still occupies the link.
+IDLE_MS = 1_000  # So does this long without a read, because the next values may be larger.
 
 
 class ReadQueue:
@@ -23,6 +26,8 @@ class ReadQueue:
         self._delayed: dict[bytes, None] = {}
         self._backoff_ms = BACKOFF_MS
         self._separate_until_ms = 0
+        self._prompt_reads = 0
+        self._read_at_ms = 0
         self._required: set[bytes] = set()  # Keys that need a new read before the watch is in sync.
         self._required_in_flight: set[bytes] = set()
 
@@ -43,8 +48,17 @@ class ReadQueue:
         return len(self._required) + len(self._required_in_flight) - len(self.failing_since_ms)
 
     def can_share_batch(self, now_ms: int) -> bool:
-        """Return True if enough keys are waiting, and no read has failed recently."""
-        return len(self._queued) >= BURST_KEYS_MIN and now_ms >= self._separate_until_ms
+        """Return True if enough keys are waiting, the link is fast, and no read has failed recently."""
+        is_fast = self._prompt_reads >= PROMPT_READS_MIN and now_ms - self._read_at_ms <= IDLE_MS
+        return is_fast and len(self._queued) >= BURST_KEYS_MIN and now_ms >= self._separate_until_ms
+
+    def record_latency(self, sent_at_ms: int, now_ms: int) -> None:
+        """Count a prompt read. Unless other keys are waiting, it may have had the link to itself."""
+        if now_ms - sent_at_ms > PROMPT_MS or now_ms - self._read_at_ms > IDLE_MS:
+            self._prompt_reads = 0
+        elif self._queued:
+            self._prompt_reads += 1
+        self._read_at_ms = now_ms
 
     def add(self, key: bytes, *, is_required: bool = False) -> None:
         if is_required:
@@ -97,3 +111,9 @@ class ReadQueue:
         if self.retry_at_ms is None:
             self.retry_at_ms = now_ms + self._backoff_ms
             self._backoff_ms = min(2 * self._backoff_ms, BACKOFF_MAX_MS)
+
+    def retry_first(self, keys: list[bytes]) -> None:
+        """Read those of the keys that have just failed before all others, and without a delay."""
+        for key in filter(self._delayed.__contains__, reversed(keys)):
+            self.add(key)
+            self._queued.move_to_end(key, last=False)
