@@ -6,7 +6,7 @@ from zdynamo.core.events import Tick
 from zdynamo.protocol.client import Found, Get, KeyOperation, Transact
 from zdynamo.protocol.keyspace import RECORDS_BUCKET, bucket_range, storage_key
 from zdynamo.protocol.peer import Forward, Forwarded, Ping, Pong
-from zdynamo.protocol.steps import KeyStep
+from zdynamo.protocol.steps import KeyStep, RunSteps, StepsRun
 
 PASSES_MAX = 200
 
@@ -20,9 +20,11 @@ def puts(value, keys=(b"x", b"y")):
 
 
 def step_in(message):
-    """Return the step or the response that a message forwards, or None."""
+    """Return the step or the response that a message forwards, a chunk of them, or None."""
     if type(message) is Forward and type(message.message) is KeyStep:
         return message.message.step
+    if type(message) in (RunSteps, StepsRun):
+        return message
     return message.answer if type(message) is Forwarded else None
 
 
@@ -60,7 +62,7 @@ class Coordinators(Owners):
                 self.step(name, Tick())
                 if self.nodes[name].continuations.waiting:  # As at the end of a turn.
                     self.nodes[name].continuations.wake()
-            messages = self.take(self.names, (*VOTING, Ping, Pong))
+            messages = self.take(self.names, (*VOTING, Ping, Pong, RunSteps, StepsRun))
             self.in_flight += filter(self._is_withheld, messages)
             messages = [each for each in messages if not self._is_withheld(each)]
             if not messages and all(node.timers.next_due_ms for node in self.nodes.values()):

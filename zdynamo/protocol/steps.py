@@ -3,11 +3,11 @@
 Each step is a command on one register. `core/linearizable/steps.py` has their rules.
 """
 
-from typing import Literal, final, get_args
+from typing import Annotated, Literal, final, get_args
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from zdynamo.protocol.client import Absent, DataRequest, Found, RequestId
+from zdynamo.protocol.client import CHUNK_KEYS_MAX, Absent, DataRequest, Found, RequestId
 from zdynamo.protocol.linearizable import UnixMs
 from zdynamo.protocol.transactions import KeyOperation
 
@@ -139,3 +139,17 @@ TransactionStep = Hold | Decide | Release | Finish
 StepResponse = Held | HoldFailed | HoldCancelled | Decided | StepDone
 STEP_RESPONSES = frozenset(get_args(StepResponse))
 RoutedRequest = DataRequest | KeyStep  # The requests that a node forwards.
+
+
+class RunSteps(Struct, array_like=True, tag=76, frozen=True):
+    """A chunk of steps other than Decide. The receiver executes only those that it can propose at once."""
+
+    request: int
+    steps: Annotated[tuple[KeyStep, ...], Meta(min_length=1, max_length=CHUNK_KEYS_MAX)]
+
+
+class StepsRun(Struct, array_like=True, tag=77, frozen=True):
+    """The response to `RunSteps`. A step whose response is None may or may not have been executed."""
+
+    request: int
+    responses: tuple[StepResponse | None, ...]

@@ -84,6 +84,14 @@ def test_only_an_older_hold_has_the_intent_resolved_immediately(attempt, resolve
     assert owners.resolved == resolved
 
 
+def test_of_two_attempts_with_one_ticket_exactly_one_has_the_other_resolved():
+    owners = StepOwners()
+    for attempt, key in ((1, b"x"), (2, b"y"), (1, b"y"), (2, b"x")):
+        owners.hold(attempt, key=key, ticket=7)
+
+    assert owners.resolved == [attempt_id(2)]
+
+
 def test_an_intent_is_resolved_once_it_is_due_and_then_repeatedly_but_never_discarded():
     owners, held = held_by(1)
     owners.settle(PATIENCE_MS - 100)

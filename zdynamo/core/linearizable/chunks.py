@@ -8,6 +8,7 @@ The ballots are sent once. Unless a quorum grants all of them, their keys have u
 retries find the receipts.
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import asdict
@@ -18,6 +19,7 @@ from zdynamo.core.events import Effect, Reply, Send
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.linearizable.proposals import Nodes, Term, VoterSet
 from zdynamo.core.linearizable.proposer import Proposer
+from zdynamo.core.linearizable.steps import is_blocked
 from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.ring.majorities import majority_of
@@ -35,6 +37,8 @@ from zdynamo.protocol.linearizable import (
     BallotVotes,
 )
 
+Respond = Callable[[list[Any], int], list[Effect]]  # Takes the results of a chunk, and the fsync that they wait for.
+
 
 class ChunkVote(Operation):
     """The vote on the executed keys of a chunk. They all have the same voters."""
@@ -44,29 +48,50 @@ class ChunkVote(Operation):
     votes: Nodes  # The voters that have granted every ballot.
     fsync = 0  # This node's own votes count from then on.
 
-    def __init__(self, client: bytes, request: WriteKeys) -> None:
+    def __init__(self, request: bytes, count: int, respond: Respond) -> None:
         super().__init__()
-        self.client = client
-        self.request = request.request
-        self.results: list[Any] = [None] * len(request.keys)  # Valid once the ballots are committed.
+        self.request = request
+        self.respond = respond
+        self.results: list[Any] = [None] * count  # Valid once the ballots are committed.
         self.ballots: list[Accept] = []
         self.terms: dict[int, int] = {}  # The number of the term in each of their partitions.
 
 
 class LinearizableChunks(Service):
-    """Serves `WriteKeys` in linearizable buckets."""
+    """Serves `WriteKeys` in linearizable buckets, and executes the chunks of steps (`step_chunks.py`)."""
 
     def __init__(self, context: NodeContext, proposer: Proposer) -> None:
         super().__init__(context)
         self._proposer = proposer
 
+    @property
+    def can_write(self) -> bool:
+        """True unless the state of this node could make it refuse a write."""
+        return self._clock.is_trusted and self._store.disk_space == "enough"
+
     def write(self, client: bytes, request: WriteKeys, due_ms: int) -> list[Effect]:
-        """Execute the keys that need only an `Accept`, and ask for the votes."""
-        vote = ChunkVote(client, request)
-        if self._is_acceptable(request):
-            self._execute(vote, request)
-        if not vote.ballots:
+        """Serve a client's chunk."""
+        if not (self.can_write and _is_acceptable(request)):
             return undecided(client, request)
+        keys = storage_keys(request.bucket.encode(), request.keys, self._placement.partitions, self._placement.grouped)
+        ttl_ms = self._buckets.of(request.bucket).expiry_ms if request.ttl_ms < 0 else request.ttl_ms
+        shared = asdict(request) | {"ttl_ms": ttl_ms, "version": 0 if request.condition else ANY_VERSION}
+        commands = [
+            Command(client, mutate.request, key, key[0] << 8 | key[1], 0, mutate, expects_done=True)
+            for key, mutate in zip(keys, build_all(Mutate, columns_of(request), shared), strict=True)
+        ]
+
+        def respond(results: list[Any], fsync: int) -> list[Effect]:
+            return [Reply(client, KeysServed(request.request, tuple(results)), after=fsync)]
+
+        return self.execute(request.request, commands, due_ms, respond)
+
+    def execute(self, request: bytes, commands: list[Command], due_ms: int, respond: Respond) -> list[Effect]:
+        """Execute the commands that need only an `Accept`, and ask for the votes. The result of any other is None."""
+        vote = ChunkVote(request, len(commands), respond)
+        self._stage(vote, commands)
+        if not vote.ballots:
+            return respond(vote.results, 0)
         for name in ("linearizable.writes", "linearizable.proposals", "linearizable.bundled"):
             self._counters[name] += len(vote.ballots)
         vote.fsync = self._store.syncs.requested
@@ -79,37 +104,24 @@ class LinearizableChunks(Service):
         fsync = self._proposer.bundles.fsync_before(vote.ballots)
         return [*(Send(peer, message, fsync) for peer in vote.voters.peers_up), *self._advance(vote)]
 
-    def _is_acceptable(self, request: WriteKeys) -> bool:
-        """Return True if no key of the chunk would be refused alone, or needs its context checked."""
-        return (
-            self._clock.is_trusted
-            and self._store.disk_space == "enough"
-            and not request.contexts
-            and 0 < request.issued_ms < TIME_MS_MAX
-            and max(map(len, request.values), default=0) <= VALUE_BYTES_MAX
-            and max(map(len, request.content_types), default=0) <= CONTENT_TYPE_MAX
-        )
-
-    def _execute(self, vote: ChunkVote, request: WriteKeys) -> None:
+    def _stage(self, vote: ChunkVote, commands: list[Command]) -> None:
         """Stage the new registers, and add their ballots to the vote until these fill a bundle."""
-        placement, replica = self._placement, self._replica
-        keys = storage_keys(request.bucket.encode(), request.keys, placement.partitions, placement.grouped)
-        ttl_ms = self._buckets.of(request.bucket).expiry_ms if request.ttl_ms < 0 else request.ttl_ms
-        shared = asdict(request) | {"ttl_ms": ttl_ms, "version": 0 if request.condition else ANY_VERSION}
-        mutates = build_all(Mutate, columns_of(request), shared)
+        replica, queues = self._replica, self._proposer.waiting.queues
         partition, term = -1, None
-        for position, (key, mutate) in enumerate(zip(keys, mutates, strict=True)):
-            if key[0] << 8 | key[1] != partition:  # Clients order the keys by partition.
-                partition = key[0] << 8 | key[1]
+        for position, command in enumerate(commands):
+            key = command.key
+            if command.partition != partition:  # Clients order the keys by partition.
+                partition = command.partition
                 term = self._term_for(vote, partition)
                 reaping_round, horizon_ms = self._partitions[partition].round, replica.votes.horizon_ms(partition)
-            if term is None or key in term.proposals:
+            if term is None or key in term.proposals or key in queues:
                 continue
             encoded = replica.fetch(key)
             register = decode_register(encoded)
-            if register.lease_ms or register.intent or not (term.is_prepared or register.term == term.number):
+            if register.lease_ms or not (term.is_prepared or register.term == term.number):
                 continue
-            command = Command(vote.client, mutate.request, key, partition, 0, mutate, expects_done=True)
+            if register.intent and is_blocked(command, register.intent):
+                continue
             ballot = self._proposer.execute(term, [command], register, encoded, reaping_round, horizon_ms)
             if replica.accept(ballot):  # Nothing was stored.
                 continue
@@ -158,4 +170,14 @@ class LinearizableChunks(Service):
 
     def _respond(self, vote: ChunkVote, results: list[Any]) -> list[Effect]:
         self._pending.drop(vote)
-        return [Reply(vote.client, KeysServed(vote.request, tuple(results)), after=vote.fsync)]
+        return vote.respond(results, vote.fsync)
+
+
+def _is_acceptable(request: WriteKeys) -> bool:
+    """Return True if no key of the chunk is invalid, or needs its context checked."""
+    return (
+        not request.contexts
+        and 0 < request.issued_ms < TIME_MS_MAX
+        and max(map(len, request.values), default=0) <= VALUE_BYTES_MAX
+        and max(map(len, request.content_types), default=0) <= CONTENT_TYPE_MAX
+    )

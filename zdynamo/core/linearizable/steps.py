@@ -44,7 +44,7 @@ def assign_step(command: Command, message: KeyStep, default_ttl_ms: int, now_ms:
     if type(step) is not Hold:
         command.rank = FIRST_RANK
         return
-    command.rank, command.arrived_at_ms = HOLD_RANK + step.ticket, now_ms
+    command.rank, command.arrived_at_ms = rank_of(step), now_ms
     each = step.operation
     if each.operation != "get" and each.operation != "check":
         ttl_ms = default_ttl_ms if each.ttl_ms < 0 else each.ttl_ms
@@ -54,6 +54,11 @@ def assign_step(command: Command, message: KeyStep, default_ttl_ms: int, now_ms:
             each.content_type, each.by, ttl_ms, each.expires_ms, revision=each.revision, minimum=each.minimum,
             maximum=each.maximum,
         )  # fmt: skip
+
+
+def rank_of(hold: Hold | Intent) -> bytes:
+    """Order by ticket, and then by attempt, because two copies of a request would otherwise wait for each other."""
+    return HOLD_RANK + hold.ticket + hold.attempt_id
 
 
 def is_blocked(command: Command, intent: Intent) -> bool:

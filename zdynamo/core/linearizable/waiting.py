@@ -16,7 +16,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.commands import Command
 from zdynamo.core.linearizable.proposals import Proposal
-from zdynamo.core.linearizable.steps import is_blocked, record_in
+from zdynamo.core.linearizable.steps import is_blocked, rank_of, record_in
 from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import Intent
 from zdynamo.core.timers import NEVER
@@ -119,7 +119,7 @@ class Waiting(Service):
         queue.commands += commands
         for command in commands:
             command.has_waited = True
-        has_older = any(type(each.step) is Hold and each.step.ticket < intent.ticket for each in commands)
+        has_older = any(type(each.step) is Hold and each.rank < rank_of(intent) for each in commands)
         if not queue.is_resolving and (has_older or queue.resolve_at_ms <= self._step.now_ms):
             self._resolve(queue)
         self._pending.reschedule(queue, min(queue.due_ms, *(command.deadline_at_ms for command in commands)))

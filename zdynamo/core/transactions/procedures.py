@@ -4,7 +4,7 @@ As in a task (`tasks/task.py`), other events may run at every `await`. A procedu
 gets a response by its deadline.
 """
 
-from collections.abc import Callable, Coroutine, Generator, Sequence
+from collections.abc import Coroutine, Generator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import coroutine
@@ -13,8 +13,8 @@ from typing import Any
 from msgspec import Struct
 
 from zdynamo.core.context import NodeContext, Service
-from zdynamo.core.coordinator.dispatch import Route
 from zdynamo.core.events import Effect
+from zdynamo.core.linearizable.step_chunks import Receive, StepChunks
 from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.steps import STEP_RESPONSES, KeyStep
 
@@ -33,9 +33,9 @@ class Round(Struct):
 class Procedures(Service):
     """Resumes procedures, and collects their effects."""
 
-    def __init__(self, context: NodeContext, route: Route) -> None:
+    def __init__(self, context: NodeContext, chunks: StepChunks) -> None:
         super().__init__(context)
-        self._route = route
+        self._chunks = chunks
         self._continuations = context.continuations
         self.effects: list[Effect] = []  # Of the running procedure.
 
@@ -56,10 +56,9 @@ class Procedures(Service):
             await _suspend(round)
         return round.responses
 
-    def send(self, steps: Sequence[KeyStep], receive: Callable[[int, Any], list[Effect]] = lambda *_: []) -> None:
+    def send(self, steps: Sequence[KeyStep], receive: Receive = lambda *_: []) -> None:
         """Send steps to their proposers. `receive` gets the index and the response of each."""
-        for index, step in enumerate(steps):
-            self.effects += self._route(partial(receive, index), step, self._step.now_ms + step.deadline_ms)
+        self.effects += self._chunks.send(steps, receive)
 
     def _on_response(self, round: Round, index: int, response: DataAnswer) -> list[Effect]:
         if not round.missing:
