@@ -28,7 +28,7 @@ CHUNK_STEPS_MIN = 3  # Fewer steps would save little, and need another round tri
 
 Receive = Callable[[int, Any], list[Effect]]  # Takes the index and the response of a step.
 
-_deadline_of = attrgetter("deadline_ms")
+_deadline_of: Callable[[KeyStep], int] = attrgetter("deadline_ms")
 
 
 class StepChunk(Operation):
