@@ -5,7 +5,7 @@ from functools import partial
 from typing import Literal, get_args
 
 from zdynamo.protocol.peer import Forward, PeerMessage
-from zdynamo.protocol.steps import KeyStep, TransactionStep
+from zdynamo.protocol.steps import KeyStep, RunSteps, TransactionStep
 from zdynamo.simulation.faults.schedule import ActiveFault, FaultKind, FaultSchedule
 from zdynamo.simulation.faults.votes import filter_frames
 
@@ -62,6 +62,8 @@ def _steps_in(messages: list[PeerMessage]) -> Iterator[str]:
     for message in messages:
         if type(message) is Forward and type(message.message) is KeyStep:
             yield type(message.message.step).__name__
+        elif type(message) is RunSteps:
+            yield type(message.steps[0].step).__name__
 
 
 INTERRUPTIONS = {
