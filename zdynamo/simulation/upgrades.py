@@ -28,6 +28,7 @@ class SimulatedUpgrade:
     def begin(self, within_ms: int) -> None:
         """From a random time until `end`, request to finalize whenever a node is below the newest level."""
         simulation = self._simulation
+        self._has_ended = False
         if simulation.bootstrap_level != NEWEST:
             simulation.at(simulation.time_ms + self._random.randint(0, within_ms), self._finalize)
 

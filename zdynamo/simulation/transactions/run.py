@@ -37,6 +37,7 @@ from zdynamo.simulation.scripts import DEFAULT_DEADLINE_MS, Scripts
 from zdynamo.simulation.simulator import START_WALL_MS, Simulation
 from zdynamo.simulation.transactions.operations import ACCOUNTS, BANK, JOURNALS, LEDGER, LOG, SCRATCH
 from zdynamo.simulation.transactions.workload import RETENTION_MS, Session, TransactionWorkload
+from zdynamo.simulation.upgrades import finalized
 from zdynamo.simulation.virtual_driver import VirtualDriver
 
 PACE = 0.125  # The workload and each fault last this share of their time in an eventually consistent run.
@@ -114,6 +115,7 @@ class TransactionRun(Run):
         history = self.workload.history
         history[:] = [call.as_of_backup(self.backup.began_ms, self.backup.ended_ms + 1) for call in history]
         self.backup.restore()
+        self.upgrade.begin(0)  # The backup may predate the upgrade.
         self.coverage["restores with unfinished transactions"] += any(_finished(self.simulation))
         if self._until([cluster_invariants.one_view], CONVERGENCE_MS) and self._sweep():
             self._cluster = self.simulation.views[0].cluster
@@ -145,7 +147,7 @@ class TransactionRun(Run):
         self._begin_faults(for_ms)
         self._run_for(for_ms)
         self._end_faults()
-        return self._until([scripts.finished, self.backup.finished, _delivered, *CONVERGED], CONVERGENCE_MS)
+        return self._until([scripts.finished, self.backup.finished, finalized, _delivered, *CONVERGED], CONVERGENCE_MS)
 
     def _drop_and_create(self, administrator: Administrator, after_ms: float) -> Steps:
         yield Pause(after_ms)
