@@ -147,7 +147,16 @@ class TransactionRun(Run):
         self._begin_faults(for_ms)
         self._run_for(for_ms)
         self._end_faults()
-        return self._until([scripts.finished, self.backup.finished, finalized, _delivered, *CONVERGED], CONVERGENCE_MS)
+        return self._until(
+            [scripts.finished, self.backup.finished, finalized, self._faults_over, *CONVERGED], CONVERGENCE_MS
+        )
+
+    def _faults_over(self, simulation: Simulation) -> Iterator[Violation]:
+        """Check that no late frame can leave another intent, and that no removal can reach the restored cluster."""
+        members = {member.record.id for view in simulation.views for member in view.members}
+        has_late_frames = simulation.network.impaired_links(simulation.nodes, since_ms=simulation.time_ms)
+        if has_late_frames or members.intersection(self.faults.gone.values()):
+            yield Violation("progress", "a link is still impaired, or a lost member has not been removed")
 
     def _drop_and_create(self, administrator: Administrator, after_ms: float) -> Steps:
         yield Pause(after_ms)
@@ -222,12 +231,6 @@ def _unfinished(simulation: Simulation) -> Iterator[tuple[str, bytes, Register]]
 def _finished(simulation: Simulation) -> Iterator[Violation]:
     for name, key, _ in _unfinished(simulation):
         yield Violation("transactions-finish", f"{name} still stores an intent or an unfinished record", place_of(key))
-
-
-def _delivered(simulation: Simulation) -> Iterator[Violation]:
-    """Check that no delayed frame is still in flight, which could leave another intent."""
-    if simulation.network.impaired_links(simulation.nodes, since_ms=simulation.time_ms):
-        yield Violation("progress", "some links are still impaired")
 
 
 def _format(key: bytes, stored: bytes | None) -> str:
