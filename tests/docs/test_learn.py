@@ -14,12 +14,13 @@ from pathlib import Path
 import pytest
 from generate.learn.chapters import CHAPTERS, FOLDER, LAB_CODE, OUTPUT, generate
 
+import zdynamo
 from zdynamo import errors, testkit
 from zdynamo.cli.playground.presets import presets
 from zdynamo.core.coordinator.get import Reads
 
 SCRIPTS = sorted(FOLDER.rglob("*.py"))
-PUBLIC = {"zdynamo.testkit": testkit.__all__, "zdynamo.errors": dir(errors)}
+PUBLIC = {"zdynamo": zdynamo.__all__, "zdynamo.testkit": testkit.__all__, "zdynamo.errors": dir(errors)}
 CHAPTER_WORDS_MAX = 780  # Without the folded code of the lab.
 SCRIPT_LINES_MAX = 35
 REMEDY = "run `make learn`, and check that the chapter's text still describes the result"
@@ -37,7 +38,7 @@ def test_each_chapter_is_short_and_shows_its_script_and_solutions() -> None:
 
     shown = [FOLDER / match[2] for page in pages for match in OUTPUT.finditer(page)]
 
-    assert len(CHAPTERS) == 15
+    assert len(CHAPTERS) == 16
     assert sorted(shown) == SCRIPTS
     assert max(len(LAB_CODE.sub("", page).split()) for page in pages) <= CHAPTER_WORDS_MAX
 

@@ -18,6 +18,7 @@ from zdynamo.protocol.cluster import DataType, Layout, LayoutStep, NodeId
 from zdynamo.protocol.gossip import Heartbeat, Rumor
 from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX
 from zdynamo.protocol.layouts import LayoutMessage
+from zdynamo.protocol.steps import Decide, KeyStep
 from zdynamo.simulation.node import SimulatedNode
 from zdynamo.simulation.simulator import Simulation
 
@@ -33,7 +34,7 @@ TOPICS: dict[Topic, Any] = {  # The first match applies. All other messages belo
 
 @dataclass(frozen=True)
 class StoredCopy:
-    """One node's copy of a key. Comparisons ignore `receipts` and `hidden`.
+    """One node's copy of a key. Comparisons ignore `receipts`, `hidden` and `intent`.
 
     Attributes:
         values: The stored values, oldest first, even if they have expired or lost under last-write-wins. Several
@@ -43,6 +44,7 @@ class StoredCopy:
         hints: The names of the owners to which this node has yet to deliver the copy.
         receipts: The number of retried requests that a plain value or tombstone remembers.
         hidden: Those of `values` that are attempts of a replaced request, which a receipt hides from gets.
+        intent: While a transaction holds the key, the `values` that its commit would leave. Otherwise None.
     """
 
     values: list[Any]
@@ -50,6 +52,7 @@ class StoredCopy:
     hints: list[str]
     receipts: int = field(default=0, kw_only=True, compare=False, repr=False)
     hidden: list[Any] = field(default_factory=list, kw_only=True, compare=False, repr=False)
+    intent: list[Any] | None = field(default=None, kw_only=True, compare=False, repr=False)
 
 
 @dataclass(frozen=True)
@@ -76,6 +79,7 @@ class Message:
         target: The name of a node, or `client`.
         kind: The name of the message's class in `zdynamo.protocol`, such as `StoreReplica`.
         size: The encoded size in bytes, without framing.
+        step: If the message forwards a step of a transaction, `Hold`, `Decide`, `Fence`, `Release` or `Finish`.
     """
 
     sent_at_ms: int
@@ -83,6 +87,7 @@ class Message:
     target: str
     kind: str
     size: int
+    step: str = field(default="", kw_only=True, repr=False)
 
     def __str__(self) -> str:
         return f"{self.sent_at_ms:>8,} ms  {self.sender} -> {self.target}: {self.kind}, {self.size:,} bytes"
@@ -159,14 +164,17 @@ class Inspector:
     def _record(self, sender: str, target: str, message: Any) -> None:
         for topics, messages in self._traces.values():
             if not topics or _topic_of(message) in topics:
-                size = len(codec.encode(message))
-                messages.append(Message(self._simulation.time_ms, sender, target, type(message).__name__, size))
+                kind, size = type(message).__name__, len(codec.encode(message))
+                messages.append(Message(self._simulation.time_ms, sender, target, kind, size, step=_step_of(message)))
 
     def _copy_of(self, record: Record, data_type: DataType | None, hints: list[str]) -> StoredCopy:
         if stamp_of(record):
             register = register_in(record)
             values = [decode_value(register.content_type, register.value)] if register.version else []
-            return StoredCopy(values, {}, hints)
+            intent = values if register.intent else None
+            if register.intent and (change := register.intent.change) and change.value is not None:
+                intent = [decode_value(change.content_type, change.value)] if change.version else []
+            return StoredCopy(values, {}, hints, intent=intent)
         entries = record.clock.entries
         counters = sorted((name, dot[2]) for dot in entries for actors, name in self._actors if dot[0] in actors)
         vector = dict(counters)  # The last and highest counter of each node remains.
@@ -184,6 +192,13 @@ class Inspector:
         disks = self._simulation.disks.values()
         records = [record for disk in disks for record in disk.kept.records if record.id == member]
         return max(records, key=lambda record: (record.generation, record.version)).name if records else member
+
+
+def _step_of(message: Any) -> str:
+    if type(message) is not peer.Forward or type(message.message) is not KeyStep:
+        return ""
+    step = message.message.step
+    return "Fence" if type(step) is Decide and not (step.record or step.failure) else type(step).__name__
 
 
 def _topic_of(message: Any) -> Topic:

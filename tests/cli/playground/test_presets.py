@@ -17,6 +17,7 @@ NEW, OLD, MILK, TEA = ["'new'"], ["'old'"], ["'milk'"], ["'tea'"]
 CARTS = ["'tea, milk'", "'tea, eggs'"]
 ADA, BOTH = ["'Ada'"], ["'Bob'", "'Ada'"]
 FREE = ["get through a returns no value", "get through c returns no value"]
+HELD = ["c begins the first phase", "hold 'alice', with the intent to store '90'", "hold 'bob'"]
 # For each variant: phrases that its steps contain in this order, and the final copies of the key that was used last.
 ENDINGS = {
     "gossip": [(["b, c and d learn about a", "Nothing changes"], None), (["b learns about c and d"], None)],
@@ -71,6 +72,17 @@ ENDINGS = {
         (
             ["client retries", "with a receipt", "'shipped' under 'order'.", "a resumes", "returns 'shipped'"],
             {name: ["'shipped'"] for name in "abc"},
+        ),
+    ],
+    "transactions": [
+        (["c is killed", "put through c fails", "returns '0'", "returns '90'"], {name: ["'0'"] for name in "ade"}),
+        (
+            [*HELD, "c is killed", "rule out", "'bob' unchanged", "returns '0'", "returns '100'", "cannot tell"],
+            {name: ["'0'"] for name in "ade"},
+        ),
+        (
+            [*HELD, "decides it", "c is killed", "intent applied", "returns '10'", "returns '90'", "cannot tell"],
+            {name: ["'10'"] for name in "ade"},
         ),
     ],
 }

@@ -104,6 +104,22 @@ def draw_receipts(variables: Variables) -> Drawing:
     return drawing
 
 
+def draw_accounts(variables: Variables) -> Drawing:
+    """Draw the nodes in a row, each with both balances and their intents."""
+    sim, drawing = variables["sim"], Drawing(66)
+    centres, width = columns(sim, drawing.width)
+    for name, x in centres.items():
+        copies = {key: sim.replicas(key, bucket="bank")[name] for key in ("alice", "bob")}
+        labels = [
+            (f"{key} {copy.values[0]} ({copy.intent[0]})", "orange")
+            if copy.intent
+            else (f"{key} {copy.values[0]}", "blue")
+            for key, copy in copies.items()
+        ]
+        draw_node(drawing, sim, name, (x, 33), (width, 66), labels)
+    return drawing
+
+
 def draw_acquaintances(variables: Variables) -> Drawing:
     """Draw four nodes in a square, and connect those that know each other."""
     sim, drawing = variables["sim"], Drawing(170)
@@ -287,4 +303,5 @@ DIAGRAMS = {
     ),
     "14-adding-a-node": Diagram(draw_wide_keys, KEYS),
     "15-retries": Diagram(draw_receipts, "Each box shows that node's copy of the order, without hidden attempts."),
+    "16-transactions": Diagram(draw_accounts, "Each box shows that node's balances. An intent is in parentheses."),
 }

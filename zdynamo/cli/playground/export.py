@@ -6,7 +6,7 @@ from zdynamo.cli.playground.player import BUCKET, Player, Request
 
 HEAD = '''"""A run from the zdynamo playground. Run it with pytest."""
 
-from zdynamo.testkit import StoredCopy, simulate
+{imports}from zdynamo.testkit import StoredCopy, simulate
 
 
 def test_playground_run():
@@ -23,7 +23,9 @@ def export_test(player: Player) -> str:
     members = [f"assert sim.members({name!r}) == {sim.members(name)!r}" for name in running]
     results = [line for request in player.requests for line in _assertions(request)]
     blocks = [player.source(), results, copies, [f"assert sim.processes == {sim.processes!r}", *members]]
-    return HEAD + "\n".join("".join(f"    {line}\n" for line in block) for block in blocks if block)
+    has_transfer = any(request.action.kind == "transfer" for request in player.requests)
+    head = HEAD.format(imports="from zdynamo import Increment\n" * has_transfer)
+    return head + "\n".join("".join(f"    {line}\n" for line in block) for block in blocks if block)
 
 
 def _assertions(request: Request) -> Iterator[str]:

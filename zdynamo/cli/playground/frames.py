@@ -13,7 +13,7 @@ LABELS = {
     "Put": "put", "Get": "get", "Delete": "delete", "Modify": "update", "GetDigest": "get", "Vote": "copy",
     "Done": "ok", "Modified": "ok", "Mutated": "ok", "Found": "value", "Absent": "no value",
     "QuorumNotMet": "error", "OutcomeUnknown": "error", "Refused": "error", "Overloaded": "error",
-    "Forward": "forward", "Forwarded": "result",
+    "Forward": "forward", "Forwarded": "result", "Transact": "transfer", "Transacted": "ok",
     "StoreReplica": "write", "StoreReplicas": "write", "StoreHint": "write + hint", "ReplayHint": "missed write",
     "FetchReplica": "read", "FetchReplicas": "read", "ReplicaFetched": "copy",
     "StoreHints": "write + hint", "ReplicaStored": "ok", "ReplicasAgreed": "ok", "ReplicaRefused": "refused",
@@ -44,6 +44,7 @@ class Copy(Struct, frozen=True):
     hints: list[str]
     receipts: int
     hidden: list[str]
+    intent: list[str] | None
 
 
 class Frame(Struct, frozen=True):
@@ -65,7 +66,8 @@ def _format_copy(copy: StoredCopy) -> Copy:
     hidden = [format_value(value) for value in copy.hidden]
     for value in hidden:
         values.remove(value)
-    return Copy(values, copy.vector, copy.hints, copy.receipts, hidden)
+    intent = copy.intent and [format_value(value) for value in copy.intent]
+    return Copy(values, copy.vector, copy.hints, copy.receipts, hidden, intent)
 
 
 def frame_of(sim: SimulatedCluster, copies: dict[str, dict[str, Copy]]) -> Frame:
@@ -82,7 +84,8 @@ def flight_of(message: Message, start_ms: int, frame: Frame) -> Flight:
     is_lost = delay_ms is None or frame.processes.get(message.target) == "stopped"
     sent_ms, kind = message.sent_at_ms - start_ms, message.kind
     arrives_ms = sent_ms + (delay_ms or HOP_MS)
-    return Flight(sent_ms, arrives_ms, message.sender, message.target, kind, LABELS[kind], is_lost)
+    label = message.step.lower() or LABELS[kind]
+    return Flight(sent_ms, arrives_ms, message.sender, message.target, kind, label, is_lost)
 
 
 def format_value(value: object) -> str:

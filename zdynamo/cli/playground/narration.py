@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 
 from zdynamo import errors
 from zdynamo.cli.playground.frames import Copy, Flight, Frame, format_value
-from zdynamo.cli.playground.player import SLOW_MS, Request
+from zdynamo.cli.playground.player import AMOUNT, SLOW_MS, Request
 from zdynamo.cli.playground.runs import Action, Setup
 from zdynamo.common.plurals import counted, joined
 
@@ -38,7 +38,13 @@ SENDS = {  # By the label of the message.
     "read": "{sender} asks {targets} for the key",
     "read repair": "{sender} has found a stale copy, so it sends the newest version to {targets} (read repair)",
     "prepare": "{sender} starts a vote: it asks {targets} for their values, and to ignore all earlier votes on the key",
-    "accept": "{sender} asks {targets} to accept the value that it now stores, and waits for a majority",
+    "accept": "{sender} asks {targets} to accept the state that it now stores, and waits for a majority",
+    "hold": "{sender} begins the first phase: it asks {targets} to hold the keys of the transaction",
+    "decide": "{sender} asks {targets} to store the outcome in the transaction's record, which decides it",
+    "fence": "{sender} has found a held key, so it asks {targets} for the transaction's outcome, and to rule out a "
+    "commit if there is none yet",
+    "release": "{sender} begins the second phase: it asks {targets} to release the keys",
+    "finish": "{sender} knows that all keys are released, so it asks {targets} to let the transaction's record expire",
     "which keys?": "{sender} compares Merkle trees with {targets}: the top hashes differ, so it follows only the "
     "differing branches, and asks for their keys",
 }
@@ -108,6 +114,7 @@ def describe_request(request: Request) -> Sentence:
         "delete": f"deletes {key}",
         "add": f"adds {value} to {key}",
         "remove": f"removes {value} from {key}",
+        "transfer": f"moves {AMOUNT} from {key} to {value} in one transaction",
     }[action.kind]
     client = f"The client beside {marked(request.via)}" if request.via else "The client"
     return Sentence(f"{client} {what}.", "action", action.key)
@@ -122,6 +129,8 @@ def describe_outcome(request: Request, now_ms: int, setup: Setup, began: Frame, 
     if isinstance(error, errors.QuorumNotMet):
         reason = f"it needs {_needed(action, error.needed, setup)}, and reaches {error.got}"
         return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
+    if action.kind == "transfer" and isinstance(error, errors.RequestError) and error.may_be_applied:
+        return Sentence(f"{subject} fails {after}: the client cannot tell whether it has committed.", "failure")
     if error:
         is_unchanged = began.copies.get(action.key, {}) == frame.copies.get(action.key, {})
         aftermath = "No copy has changed" if is_unchanged else "Nodes that stored it keep it"
@@ -205,6 +214,12 @@ def _change(key: str, old: Copy | None, new: Copy | None, source: str, receipts:
     """Return the verb and the rest of a sentence about one copy. `receipts` is the most that any copy had before."""
     if new is None:
         return "drop", f"the {'copy' if old and old.values else 'tombstone'} of {key}"
+    if new.intent and not (old and old.intent == new.intent):
+        return "hold", f"{key}, with the intent to store {joined(new.intent)}"
+    if old and old.intent and not new.intent and new.values == old.values:
+        return "release", f"{key} unchanged, without applying the intent"
+    if old and old.intent == new.values:
+        return "release", f"{key} with the intent applied: it is now {joined(new.values)}"
     if new.hidden and not (old and old.hidden == new.hidden):
         kept = joined(new.values or ["the tombstone"])
         return "hide", f"the late attempt {joined(new.hidden)}, because {kept} carries its receipt"

@@ -5,12 +5,14 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from zdynamo import Increment
 from zdynamo.cli.playground.runs import HOP_MS, NAMES, REQUESTS, Action, InvalidRun, Setup
 from zdynamo.testkit import SimulatedCluster, simulate
 
 BUCKET = "demo"
 DEADLINE_MS = 1_000
 SLOW_MS = 100  # The delay of a slow link.
+AMOUNT = 10  # Of a transfer.
 
 
 class Variable(NamedTuple):
@@ -58,7 +60,7 @@ class Player:
 
     @property
     def keys(self) -> list[str]:
-        return list(dict.fromkeys(request.action.key for request in self.requests))
+        return list(dict.fromkeys(key for request in self.requests for key in request.action.keys))
 
     def perform(self, action: Action) -> None:
         """Perform an action now, without waiting for its result. Raises: InvalidRun."""
@@ -105,7 +107,7 @@ class Player:
                 self._call(sim, "purge_tombstones")
 
     def _submit(self, action: Action) -> None:
-        if not action.key or not action.node:
+        if not all(action.keys) or not action.node:
             raise ValueError("a request needs a key and a node")
         method, arguments, options = self._request_of(action)
         via = self._via(action)
@@ -113,27 +115,31 @@ class Player:
             variable = f"client_{via or 'any'}"
             self._clients[via] = self._call(self._sim, "client", to=variable, via=via, deadline_ms=DEADLINE_MS)
         name = f"{action.kind}_{len(self.requests) + 1}"
-        future = self._call(self._clients[via], method, action.key, *arguments, to=name, bucket=BUCKET, **options)
+        future = self._call(self._clients[via], method, *arguments, to=name, bucket=BUCKET, **options)
         self.requests.append(Request(name, action, future.value, has_context="context" in options, via=via))
 
     def _via(self, action: Action) -> str:
         return "" if self.setup.failover else action.node
 
     def _request_of(self, action: Action) -> tuple[str, tuple[Any, ...], dict[str, Any]]:
-        """Return the client method of a request, its arguments after the key, and its options."""
+        """Return the client method of a request, its arguments and its options."""
         match action.kind, self.setup.bucket:
             case "get", _:
-                return "submit_get", (), {}
+                return "submit_get", (action.key,), {}
             case "delete", _:
-                return "submit_delete", (), {}
+                return "submit_delete", (action.key,), {}
             case "put", "siblings" | "lww" | "linearizable":
-                return "submit_put", (action.value,), self._context_of(action)
+                return "submit_put", (action.key, action.value), self._context_of(action)
             case "add", "counter":
                 if not re.fullmatch(r"[-+]?[0-9]{1,9}", action.value.strip()):
                     raise ValueError(f"the amount is {action.value!r}: enter a whole number of up to 9 digits")
-                return "submit_counter_add", (int(action.value),), {}
+                return "submit_counter_add", (action.key, int(action.value)), {}
             case "add" | "remove", "set":
-                return "submit_set_update", (), {action.kind: [action.value]}
+                return "submit_set_update", (action.key,), {action.kind: [action.value]}
+            case "transfer", "linearizable":
+                source = f"[Increment({action.key!r}, -{AMOUNT}), Increment({action.value!r}, {AMOUNT})]"
+                operations = [Increment(action.key, -AMOUNT), Increment(action.value, AMOUNT)]
+                return "submit_transact", (Variable(source, operations),), {}
         raise ValueError(f"a bucket of the kind {self.setup.bucket} has no such request")
 
     def _context_of(self, put: Action) -> dict[str, Variable]:
@@ -145,11 +151,15 @@ class Player:
 
     def _call(self, target: Variable, method: str, /, *arguments: Any, to: str = "", **options: Any) -> Variable:
         """Call a method, and record the call. `to` names the variable for its result."""
-        values = {name: each.value if isinstance(each, Variable) else each for name, each in options.items()}
-        result = getattr(target.value, method)(*arguments, **values)
+        values = {name: _value_of(each) for name, each in options.items()}
+        result = getattr(target.value, method)(*map(_value_of, arguments), **values)
         line = f"{to and f'{to} = '}{target.source}.{method}({_arguments(arguments, options)})"
         self._lines, self._written_at_ms = [*self.source(), line], self.sim.time_ms
         return Variable(to, result)
+
+
+def _value_of(argument: Any) -> Any:
+    return argument.value if isinstance(argument, Variable) else argument
 
 
 def _arguments(arguments: tuple[Any, ...], options: dict[str, Any]) -> str:

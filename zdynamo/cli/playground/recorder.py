@@ -18,7 +18,7 @@ from zdynamo.cli.playground.runs import HOP_MS, REQUESTS, TIME_MS_MAX, Action, R
 QUIET_MS = 100  # While no drawn message travels, the cluster is inspected at this interval.
 OVERTIME_MS = 2 * DEADLINE_MS  # A run may exceed its limit by this much, so that its last requests end.
 AWAITED = {"write", "write + hint", "read repair", "accept"}  # A run ends after these have arrived.
-CLIENT_WRITES = {"put", "delete", "update"}
+CLIENT_WRITES = {"put", "delete", "update", "transfer"}
 
 
 class Step(Struct):

@@ -22,11 +22,11 @@ Text = Annotated[str, Meta(max_length=TEXT_MAX)]
 Name = Literal["", "a", "b", "c", "d", "e", "f"]
 BucketKind = Literal["siblings", "lww", "linearizable", "counter", "set"]
 ActionKind = Literal[
-    "put", "get", "delete", "add", "remove",
+    "put", "get", "delete", "add", "remove", "transfer",
     "kill", "pause", "resume", "restart", "join", "purge",
     "cut", "slow", "reconnect", "isolate", "split", "heal",
 ]  # fmt: skip
-REQUESTS = ("put", "get", "delete", "add", "remove")
+REQUESTS = ("put", "get", "delete", "add", "remove", "transfer")
 
 
 class InvalidRun(ZdynamoError):
@@ -54,9 +54,13 @@ class Action(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True
     kind: ActionKind
     node: Name = ""
     key: Text = ""
-    value: Text = ""
+    value: Text = ""  # For a transfer, the key that receives the amount.
     other: Name = ""  # The other end of a link.
     side: Annotated[tuple[Name, ...], Meta(max_length=len(NAMES))] = ()  # The nodes that a split cuts off.
+
+    @property
+    def keys(self) -> list[str]:
+        return [self.key, self.value] if self.kind == "transfer" else [self.key]
 
 
 class Run(Struct, frozen=True, forbid_unknown_fields=True):
@@ -80,7 +84,7 @@ def decode_run(encoded: bytes) -> Run:
     _check_setup(run.setup)
     for count, limit, things in (
         (len(run.actions), ACTIONS_MAX, "actions"),
-        (len({action.key for action in run.actions if action.key}), KEYS_MAX, "keys"),
+        (len({key for action in run.actions for key in action.keys if key}), KEYS_MAX, "keys"),
         (run.node_count, len(NAMES), "nodes"),
     ):
         if count > limit:

@@ -72,7 +72,8 @@ export class Stage {
     const place = this.#places.get(name), side = place.y < -1 ? -1 : 1;
     const stored = !copy ? "" : copy.values.length > 1 ? `${copy.values.length} versions` : copy.values[0] ?? "tombstone";
     const state = { stopped: "down", paused: "paused" }[process];
-    const notes = [[process, state], ["hint", copy?.hints.length && `hint for ${copy.hints.join(", ")}`], ["receipt", copy?.receipts && "receipt"]];
+    const notes = [[process, state], ["hint", copy?.hints.length && `hint for ${copy.hints.join(", ")}`], ["receipt", copy?.receipts && "receipt"],
+      ["hint", copy?.intent && `intent: ${copy.intent.join()}`]];
     const captions = [["stored", stored], notes.find(([, text]) => text) ?? []];  // There is space for one note.
     return svg("g", { class: `node ${process}`, transform: translate(place), "data-node": name },
       svg("circle", { r: RADIUS, stroke: colour }), svg("text", { class: "name" }, name),
