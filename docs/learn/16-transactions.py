@@ -11,7 +11,9 @@ for title in ("Two writes", "A transaction"):
     print(title)
 
     if title == "Two writes":
-        payer.increment("alice", -10, bucket="bank")  # Bob's increment is next.
+        payer.increment(
+            "alice", -10, bucket="bank"
+        )  # Bob's increment is next.
     else:
         transfer = [Increment("alice", -10), Increment("bob", 10)]
         payer.submit_transact(transfer, bucket="bank")  # Do not wait for it.

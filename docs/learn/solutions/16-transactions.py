@@ -16,4 +16,4 @@ for after_ms in (20, 40, 60):
 
     alice, bob = auditor.get("alice").value, auditor.get("bob").value
     outcome = "fails" if transfer.exception() else "returns"
-    print(f"after {after_ms} ms: alice {alice}, bob {bob}, and the call {outcome}")
+    print(f"after {after_ms} ms: alice {alice}, bob {bob}; the call {outcome}")

@@ -39,11 +39,11 @@ SENDS = {  # By the label of the message.
     "read repair": "{sender} has found a stale copy, so it sends the newest version to {targets} (read repair)",
     "prepare": "{sender} starts a vote: it asks {targets} for their values, and to ignore all earlier votes on the key",
     "accept": "{sender} asks {targets} to accept the state that it now stores, and waits for a majority",
-    "hold": "{sender} begins the first phase: it asks {targets} to hold the keys of the transaction",
+    "hold": "{sender} begins the first phase: it asks {targets} to hold keys for the transaction",
     "decide": "{sender} asks {targets} to store the outcome in the transaction's record, which decides it",
     "fence": "{sender} has found a held key, so it asks {targets} for the transaction's outcome, and to rule out a "
     "commit if there is none yet",
-    "release": "{sender} begins the second phase: it asks {targets} to release the keys",
+    "release": "{sender} asks {targets} to release any keys that the transaction holds there",
     "finish": "{sender} knows that all keys are released, so it asks {targets} to let the transaction's record expire",
     "which keys?": "{sender} compares Merkle trees with {targets}: the top hashes differ, so it follows only the "
     "differing branches, and asks for their keys",

@@ -117,7 +117,7 @@ function copyCells(copy) {
   const hidden = copy.hidden.map(value => html("div", {}, html("s", {}, html("code", {}, value))));
   const receipts = copy.receipts > 0 && html("div.soft", {}, `${copy.receipts} receipt${copy.receipts > 1 ? "s" : ""}`);
   const intent = copy.intent && html("div.soft", {}, `intent: ${copy.intent.join()}`);
-  return [html("div", {}, ...values, ...hidden, receipts, intent ?? false), vector, copy.hints.join(", ")];
+  return [html("div", {}, ...values, ...hidden, receipts, intent), vector, copy.hints.join(", ")];
 }
 
 /** Describe a node's opinions as in "c down", leaving out the nodes that it considers alive. */
