@@ -5,8 +5,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from zdynamo import Increment
 from zdynamo.cli.playground.runs import HOP_MS, NAMES, REQUESTS, Action, InvalidRun, Setup
+from zdynamo.client.api.transactions.operations import Increment
 from zdynamo.testkit import SimulatedCluster, simulate
 
 BUCKET = "demo"
