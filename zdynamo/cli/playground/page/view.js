@@ -116,8 +116,8 @@ function copyCells(copy) {
   const vector = Object.entries(copy.vector).map(([name, counter]) => `${name}:${counter}`).join(" ");
   const hidden = copy.hidden.map(value => html("div", {}, html("s", {}, html("code", {}, value))));
   const receipts = copy.receipts > 0 && html("div.soft", {}, `${copy.receipts} receipt${copy.receipts > 1 ? "s" : ""}`);
-  const intent = copy.intent && html("div.soft", {}, `intent: ${copy.intent.join()}`);
-  return [html("div", {}, ...values, ...hidden, receipts, intent), vector, copy.hints.join(", ")];
+  const intent = copy.intent && html("span.soft", {}, ` intent: ${copy.intent.join()}`);
+  return [html("div", {}, ...values, intent, ...hidden, receipts), vector, copy.hints.join(", ")];
 }
 
 /** Describe a node's opinions as in "c down", leaving out the nodes that it considers alive. */
