@@ -27,6 +27,7 @@ from zdynamo.simulation.checks.register_invariants import no_registers
 from zdynamo.simulation.checks.serializability import Call
 from zdynamo.simulation.checks.trace import Line, format_trace
 from zdynamo.simulation.clients import connect
+from zdynamo.simulation.faults.members import CHANGE_RETRY_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.steps import INTERRUPTIONS, STEP_KINDS
 from zdynamo.simulation.faults.votes import LOST_MAJORITY
@@ -114,6 +115,8 @@ class TransactionRun(Run):
         """Restore the backup. The new cluster must complete or abandon every transaction that was in progress."""
         history = self.workload.history
         history[:] = [call.as_of_backup(self.backup.began_ms, self.backup.ended_ms + 1) for call in history]
+        if self.backup.omits_nodes:  # The operator must notice that a removal has finished, or would repeat it.
+            self.simulation.run(CHANGE_RETRY_MS)
         self.backup.restore()
         self.upgrade.begin(0)  # The backup may predate the upgrade.
         self.coverage["restores with unfinished transactions"] += any(_finished(self.simulation))
