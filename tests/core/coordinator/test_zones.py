@@ -17,10 +17,12 @@ TIMEOUT_MS = LIMITS.replica_timeout_ms
 class Coordinator(LoneNode):
     """Node a with a put in progress. The nodes a to f are in `zones`, and those that are not `owners` are fallbacks."""
 
-    def __init__(self, down="", zones="xyzxyz", owners="abc", **fields):
+    def __init__(self, down="", zones="xyzxyz", owners="abc", first_owners="", **fields):
+        """`first_owners` are those of partition 0, which does not have the key."""
         zone_of = dict(zip("abcdef", zones, strict=True))
         members = tuple(LayoutMember(name, zone, 1) for name, zone in zone_of.items())
-        places = (tuple(map("abcdef".index, owners)),) * PARTITIONS
+        tables = [first_owners or owners, *[owners] * (PARTITIONS - 1)]
+        places = tuple(tuple(map("abcdef".index, each)) for each in tables)
         seen = view(others="bcdef", n=len(owners), down=down, layout=build_layout(1, "rest", members, places))
         located = (replace(each, record=replace(each.record, zone=zone_of[each.record.id])) for each in seen.members)
         super().__init__(replace(seen, members=tuple(located)), limits=LIMITS)
@@ -122,6 +124,12 @@ def test_a_coordinating_fallback_in_the_zone_of_the_other_owner_waits_for_a_fall
     assert hint_targets(a.first) == {"e": ("b",)}
     assert outcomes(a.stored_by("d")) == []
     assert (outcomes(a.stored_by("e")), a.counter("writes.single_zone")) == ([Done], 0)
+
+
+def test_the_fallback_in_another_zone_is_one_of_the_keys_own_partition():
+    a = Coordinator("bcf", owners="bd", first_owners="ef")
+
+    assert hint_targets(a.first) == {"e": ("b",)}
 
 
 def test_a_coordinating_fallback_completes_the_write_in_its_zone_if_the_other_fallback_is_late():
