@@ -23,6 +23,7 @@ from msgspec.structs import fields, replace
 from zdynamo.client.engine.calls import Batch, Call, Chunk, Failure, positions_of
 from zdynamo.client.engine.direct_reads import is_large_batch
 from zdynamo.client.engine.flow.limits import value_bytes_of
+from zdynamo.client.engine.flow.window import Window
 from zdynamo.client.engine.policy import chunk_policy
 from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
 from zdynamo.protocol.chunks import key_requests
@@ -49,6 +50,8 @@ BATCH_MIN = 8  # A smaller batch gains too little.
 WRITES_MAX = 256  # In one chunk. A node serves nothing else while it writes them.
 CHUNK_BYTES_MAX = 128 * 2**10  # Of the keys and values in one chunk. For gets, the size of the values is an estimate.
 WINDOW_SHARE_MAX = 1 / 3  # Each key takes a place in the window. One chunk must leave places for other nodes.
+WINDOW_SHARE_MIN = 1 / 8  # A chunk may be this large even if fewer places are free.
+SHORT_DEADLINE_LATENCIES = 16  # With less time, a chunk that exceeds the window would cost other keys their turn.
 DECIDED = frozenset({Found, Absent, Done, ConditionFailed})
 
 # The fields that a chunk has for each key, and those that its keys share. All other fields must have their defaults.
@@ -77,22 +80,25 @@ def plan_calls(batch: Batch[Any], routes: Routes, bytes_max: int) -> None:
         by_options[OPTIONS_OF.get(type(request), type)(request)].append(position)
     alone: list[int] = []
     groups: list[list[int]] = []
-    for alike in by_options.values():
-        requests = list(map(batch.requests.__getitem__, alike))
+    for members in by_options.values():
+        requests = list(map(batch.requests.__getitem__, members))
         if _can_share(requests, routes):
-            groups += _groups(requests, alike, routes)
+            groups += _groups(requests, members, routes)
         else:
-            alone += alike
+            alone += members
     by_group = [_calls_of(batch, group, routes, min(bytes_max, CHUNK_BYTES_MAX)) for group in groups]
     batch.ready += filter(None, chain.from_iterable(zip_longest(*by_group)))  # The groups take turns.
     batch.ready += single_calls(batch, sorted(alone))
 
 
-def fit_to_window(batch: Batch[Any], window_size: float) -> None:
+def fit_to_window(batch: Batch[Any], window: Window) -> None:
     """Divide the batch's next call, a chunk, if it would take too much of the window. The rest waits for its turn."""
     positions = positions_of(batch.ready[0])
-    if (parts := ceil(len(positions) / ceil(WINDOW_SHARE_MAX * window_size))) > 1:
-        size = ceil(len(positions) / parts)
+    keys_max = WINDOW_SHARE_MAX * window.size
+    if not 0 < SHORT_DEADLINE_LATENCIES * window.latency_ms <= batch.deadline_ms:  # An unknown latency is 0.
+        keys_max = min(keys_max, max(WINDOW_SHARE_MIN * window.size, window.size - window.load))
+    if len(positions) > ceil(keys_max):
+        size = ceil(min(keys_max, len(positions) / 2))
         batch.ready[0] = _chunk_of(batch, list(positions[:size]))
         batch.ready.append(_chunk_of(batch, list(positions[size:])))
 
