@@ -1,6 +1,6 @@
 """An outbox that delivers each account's events in order. See "An outbox" in docs/guide/recipes.md.
 
-A transaction numbers its event, and stores it beside its other writes. The worker deletes an event after handling it,
+A transaction numbers its event, and stores it together with its other writes. The worker deletes an event after handling it,
 so an event is due once its predecessor is absent. That check is needed because a listing is not a snapshot.
 """
 

@@ -110,7 +110,7 @@ class JsonTransaction(Struct, forbid_unknown_fields=True):
         for index, each in enumerate(self.operations):
             if type(each) is GetOperation:
                 raise InvalidArgument(
-                    f"operation {index} is a get beside other operations or an idempotency key: "
+                    f"operation {index} is a get, which excludes other operations and an idempotency key: "
                     "send the gets first, and pass their versions as if_version"
                 )
             fields = {name: value for name, value in asdict(each).items() if value is not UNSET}
