@@ -1,7 +1,7 @@
 """An outbox that delivers each account's events in order. See "An outbox" in docs/guide/recipes.md.
 
-A transaction numbers its event, and stores it together with its other writes. The worker deletes an event after handling it,
-so an event is due once its predecessor is absent. That check is needed because a listing is not a snapshot.
+A transaction numbers its event, and stores it together with its other writes. The worker deletes an event after
+handling it, so an event is due once its predecessor is absent. A listing cannot show that, because it is no snapshot.
 """
 
 import logging
