@@ -8,7 +8,6 @@ session, this node queries every other owner regardless of ID.
 
 from collections import deque
 from collections.abc import Iterator
-from itertools import count
 
 from msgspec import Struct
 from xxhash import xxh3_64_intdigest
@@ -57,7 +56,7 @@ class AntiEntropy(Service):
         self._timer = context.timers.add(self.on_timer)
         self._interval_ms = context.limits.repair_interval_ms  # If zero, roots are compared only during repairs.
         self._on_peer_round = on_peer_round
-        self._numbers = count(first_number)  # Request numbers.
+        self._numbers = iter(range(first_number, 2**64))  # Request numbers. Python 3.14 cannot copy a `count`.
         self._account = Account(context.throttle)
         self._build_account = Account(context.throttle)
         self._records = RecordExchange(self._replica, self._account, self._counters)
