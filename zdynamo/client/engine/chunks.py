@@ -103,6 +103,11 @@ def fit_to_window(batch: Batch[Any], window: Window) -> None:
         batch.ready.append(_chunk_of(batch, list(positions[size:])))
 
 
+def exceeds_window(chunk: Chunk, window: Window) -> bool:
+    """Return True if a chunk must wait for more free places, because it would lengthen the nodes' queues too much."""
+    return window.load + len(chunk.positions) > ceil((1 + WINDOW_SHARE_MIN) * window.size)
+
+
 def single_calls(batch: Batch[Any], positions: Iterable[int]) -> list[Call[Any]]:
     """Return an ordinary call for each of these requests of a batch."""
     requests = batch.requests
