@@ -148,6 +148,8 @@ def _replace(faults: FaultSchedule) -> ActiveFault:
     if name in faults.leaving:
         raise FaultSkipped
     node = _id_of(faults, name)
+    if not any(node in other.members for other in simulation.nodes.values() if other.name != name):
+        raise FaultSkipped  # An operator can replace only a member that the cluster lists.
     faults.kill(name, losing=True)
 
     def end() -> None:
