@@ -7,6 +7,7 @@ from fault_tests.experiment.history import (
     BankCall,
     Line,
     Recorder,
+    RestoredBank,
     RestoreStart,
     UnfinishedTransactions,
     read,
@@ -55,6 +56,15 @@ def test_a_restore_that_lacks_an_acknowledged_transfer_is_a_violation() -> None:
 
     assert violated(TRANSFER, BackupSpan(0, 3), FINAL, RestoreStart(), empty) == set()
     assert violated(TRANSFER, BackupSpan(2, 3), FINAL, RestoreStart(), empty) == {"truthful-outcomes"}
+
+
+def test_an_earlier_backup_is_checked_against_the_transfers_of_its_own_time() -> None:
+    empty = atomic_read(20, a=None, b=None, journal=None)
+    torn = atomic_read(20, a=-5, b=None, journal="t1 ")
+
+    assert violated(TRANSFER, FINAL, RestoredBank(BackupSpan(0, 3), empty)) == set()
+    assert violated(TRANSFER, FINAL, RestoredBank(BackupSpan(2, 3), empty)) == {"truthful-outcomes"}
+    assert "same-total" in violated(TRANSFER, FINAL, RestoredBank(BackupSpan(0, 3), torn))
 
 
 def test_a_remaining_intent_is_a_violation() -> None:

@@ -1,6 +1,8 @@
-"""Backup under load, and verification of a cluster restored from the last backup."""
+"""Backup under load, and verification of the clusters that are restored from the backups."""
 
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +13,7 @@ from fault_tests.experiment.history import (
     BackupSpan,
     FinalValues,
     Recorder,
+    RestoredBank,
     RestoredBucket,
     RestoredValues,
     RestoreStart,
@@ -40,27 +43,46 @@ def back_up(cluster: ChaosCluster, folder: Path, recorder: Recorder) -> None:
 
 def verify_restore(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]], recorder: Recorder) -> None:
     """Restore the last backup to a new cluster and record each key's values. Raises: ClusterFailed, RequestError."""
-    restored = folder / "restored"
-    run_zdynamo("restore", folder / FOLDER, "--data", restored)
-    names = Saved(restored).names
+    with _restored(folder / FOLDER, folder / "restored", plan, settings) as cluster:
+        recorder.add(RestoreStart())
+        with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client:
+            read_restored_keys(client, recorder, quorum=min(REPLICAS, len(cluster.names)))
+            read_typed_keys(client, recorder)
+            read_groups(client, recorder)
+            if plan.bank:
+                recorder.add(read_bank(client, plan.bank, recorder))
+            if plan.drops:
+                recorder.add(RestoredBucket(read_dropped_bucket(client, plan.drops)))
+        if plan.linearizable:
+            read_linearizable_keys(plan.linearizable, cluster, recorder, plan.load.deadline_ms)
+
+
+def verify_earlier_banks(folder: Path, plan: Plan, settings: dict[str, dict[str, Any]], recorder: Recorder) -> None:
+    """Restore every backup but the last, and record its bank, if there is one. Raises: ClusterFailed, RequestError."""
+    if not plan.bank:
+        return
+    spans = [line for line in recorder.lines if isinstance(line, BackupSpan)]
+    backups = sorted(each for each in (folder / FOLDER).iterdir() if each.is_dir())
+    for backup, span in list(zip(backups, spans, strict=True))[:-1]:
+        with (
+            _restored(backup, folder / f"restored-{backup.name}", plan, settings) as cluster,
+            Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client,
+        ):
+            recorder.add(RestoredBank(span, read_bank(client, plan.bank, recorder)))
+
+
+@contextmanager
+def _restored(backup: Path, folder: Path, plan: Plan, settings: dict[str, dict[str, Any]]) -> Iterator[ChaosCluster]:
+    run_zdynamo("restore", backup, "--data", folder)
+    names = Saved(folder).names
     with ChaosCluster(
-        nodes=len(names), names=names, clients=1, folder=restored, seed=0, settings=settings, zones=plan.zones,
+        nodes=len(names), names=names, clients=1, folder=folder, seed=0, settings=settings, zones=plan.zones,
         needs={"sidecars"} if plan.has_sidecars else set(),
     ) as cluster:  # fmt: skip
         cluster.start()
         cluster.wait_ready(READY_SECONDS)
         wait_while_progressing(lambda: cluster.count_hints() == 0, cluster.describe_hints, "restored hints remain")
-        recorder.add(RestoreStart())
-        with Client(*cluster.addresses, deadline_ms=DEADLINE_MS) as client:
-            read_restored_keys(client, recorder, quorum=min(REPLICAS, len(names)))
-            read_typed_keys(client, recorder)
-            read_groups(client, recorder)
-            if plan.bank:
-                read_bank(client, plan.bank, recorder)
-            if plan.drops:
-                recorder.add(RestoredBucket(read_dropped_bucket(client, plan.drops)))
-        if plan.linearizable:
-            read_linearizable_keys(plan.linearizable, cluster, recorder, plan.load.deadline_ms)
+        yield cluster
 
 
 def read_restored_keys(client: Client, recorder: Recorder, *, quorum: int) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
-from fault_tests.experiment.history import BANK, BankCall, Line, UnfinishedTransactions
+from fault_tests.experiment.history import BANK, BankCall, Line, RestoredBank, UnfinishedTransactions
 from zdynamo.simulation.checks import serializability
 from zdynamo.simulation.checks.client_invariants import Violation
 
@@ -23,3 +23,12 @@ def judge_bank(lines: Sequence[Line]) -> Iterator[Violation]:
     for line in lines:
         if isinstance(line, UnfinishedTransactions) and line.count:
             yield Violation("transactions-finish", f"{line.count} intents and unfinished records remain", KEY)
+        elif isinstance(line, RestoredBank):
+            yield from _judge_restored(calls, line)
+
+
+def _judge_restored(calls: Sequence[BankCall], restored: RestoredBank) -> Iterator[Violation]:
+    backup = restored.backup
+    earlier = [BankCall(line.kind, line.call.as_of_backup(backup.from_ms, backup.until_ms)) for line in calls]
+    for each in judge_bank([*earlier, restored.read]):
+        yield replace(each, what=f"in the backup at {backup.from_ms / 1000:.0f} s, {each.what}")

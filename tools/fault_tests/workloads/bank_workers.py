@@ -134,10 +134,10 @@ def wait_for_sweep() -> None:
     time.sleep(SWEEP_SECONDS)
 
 
-def read_bank(db: Client, plan: BankPlan, recorder: Recorder) -> None:
-    """Record the final state of all accounts and journals. Raises: RequestError."""
+def read_bank(db: Client, plan: BankPlan, recorder: Recorder) -> BankCall:
+    """Return the final state of all accounts and journals. Raises: RequestError."""
     call = repeat(partial(_read_or_raise, db, [*accounts_of(plan), *journals_of(plan)], recorder))
-    recorder.add(BankCall("atomic read", call, is_final=True))
+    return BankCall("atomic read", call, is_final=True)
 
 
 def count_unfinished(cluster: ChaosCluster) -> int:
