@@ -32,7 +32,7 @@ from zdynamo.core.records.record import EMPTY, Record, current, decode_record
 from zdynamo.core.records.register import stamp_of
 from zdynamo.core.store import Store
 from zdynamo.protocol.cluster import Succession, Tombstone
-from zdynamo.protocol.keyspace import partition_range
+from zdynamo.protocol.keyspace import PREFIX_BYTES, partition_range
 
 LEAVES = 2**18  # Total over all partitions: 2 MiB on a node that owns them all.
 LEAVES_MIN = 16  # Per partition: 4 MiB in total with the maximum number of partitions.
@@ -41,6 +41,8 @@ MASK = 2**64 - 1
 UNKNOWN = 0  # Reserved root value: there is no tree, or it may be incomplete after data loss.
 BUILDING = 1  # Reserved root value: the tree is still being built.
 SLICE_PARTITIONS = 64
+NAME_LENGTH = slice(PREFIX_BYTES, PREFIX_BYTES + 1)  # In a storage key, the length of the bucket's name.
+NO_NAME = b"\0"  # That of `RECORDS_BUCKET`.
 
 
 class SavedTree(Struct, array_like=True):
@@ -70,7 +72,7 @@ class MerkleTree:
         self._mask = leaves - 1
         self._root = 0  # Cached root, or 0 if it must be recomputed.
         self._register_sum = 0  # Only the bits of `MASK` count.
-        self.records = 0  # Number of records included in the tree.
+        self.records = 0  # Number of records included in the tree, except those of transactions, which are no keys.
         self.scanned_to = scanned_to
 
     def save(self) -> SavedTree:
@@ -100,10 +102,10 @@ class MerkleTree:
         change = 0
         if encoded and is_included(record):
             change = xxh3_64_intdigest(encoded, seed)
-            self.records += 1
+            self.records += key[NAME_LENGTH] != NO_NAME
         if old_encoded and is_included(old):
             change -= xxh3_64_intdigest(old_encoded, seed)
-            self.records -= 1
+            self.records -= key[NAME_LENGTH] != NO_NAME
         if change:
             index = seed & self._mask
             self._leaves[index] = (self._leaves[index] + change) & MASK
@@ -118,10 +120,10 @@ class MerkleTree:
                 self._register_sum += change
             if succession.tombstone == "new":
                 change = -succession.old_hash
-                self.records -= 1
+                self.records -= key[NAME_LENGTH] != NO_NAME
             elif succession.tombstone or not succession.old_hash:
                 change = succession.new_hash
-                self.records += 1
+                self.records += key[NAME_LENGTH] != NO_NAME
             self._leaves[index] = (self._leaves[index] + change) & MASK
             self._root = 0
 
