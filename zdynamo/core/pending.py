@@ -173,6 +173,11 @@ class Pending:
         requests = self.unanswered - self.listing_reads
         return requests >= limits.requests_max or self.bytes_in_flight >= limits.in_flight_bytes_max
 
+    def exceeds(self, share: float, limits: NodeLimits) -> bool:
+        """Return True if the node uses more than a share of its limit on requests or bytes in flight."""
+        requests = self.unanswered - self.listing_reads
+        return requests > share * limits.requests_max or self.bytes_in_flight > share * limits.in_flight_bytes_max
+
     def free_requests(self, limits: NodeLimits) -> int:
         """Return how many more requests the node may admit."""
         return limits.requests_max - self.unanswered + self.listing_reads

@@ -5,6 +5,9 @@ transaction therefore waits only for older ones or for the patience, so there is
 
 A waiting command has no receipt, and keeps its deadline and its share of the admission limits. It joins the proposal
 that releases its key. It is also submitted again at each timeout, because another proposer may have released the key.
+
+A key is *blocked* if its intent has outlasted a request to resolve it, as during an outage of the record's partition.
+The commands of blocked keys are shed early, so that they leave most of the admission limits to other keys.
 """
 
 from collections.abc import Callable
@@ -20,12 +23,13 @@ from zdynamo.core.linearizable.steps import is_blocked, rank_of, record_in
 from zdynamo.core.pending import Operation
 from zdynamo.core.records.register import Intent
 from zdynamo.core.timers import NEVER
-from zdynamo.protocol.client import OutcomeUnknown, Refused
+from zdynamo.protocol.client import OutcomeUnknown, Overloaded, Refused
 from zdynamo.protocol.cluster import NodeId
 from zdynamo.protocol.peer import DataAnswer
 from zdynamo.protocol.steps import Hold, TransactionRecord
 
 RESOLVE_AGAIN_MS = 250  # The interval between requests to resolve the same intent.
+BLOCKED_SHARE = 1 / 4  # Of each admission limit. It is low because the forwarding nodes count those commands too.
 HELD = "a transaction has held the key until the deadline: retry, and run zdynamo status if this persists"
 
 
@@ -53,6 +57,7 @@ class WaitQueue(Operation):
         self.intent = intent
         self.resolve_at_ms = self.due_ms = resolve_at_ms
         self.is_resolving = False
+        self.is_blocked = False
         self.commands: list[Command] = []
 
 
@@ -116,13 +121,23 @@ class Waiting(Service):
             queue = self.queues[key] = WaitQueue(key, intent, self._step.now_ms + left_ms)
             self._pending.add(queue, self)
             queue.began_ms = since_ms  # A busy key passes from one intent to the next.
+        if queue.is_blocked and self._pending.exceeds(BLOCKED_SHARE, self._limits):
+            commands = self._shed(commands)
         queue.commands += commands
         for command in commands:
             command.has_waited = True
         has_older = any(type(each.step) is Hold and each.rank < rank_of(intent) for each in commands)
         if not queue.is_resolving and (has_older or queue.resolve_at_ms <= self._step.now_ms):
             self._resolve(queue)
-        self._pending.reschedule(queue, min(queue.due_ms, *(command.deadline_at_ms for command in commands)))
+        self._pending.reschedule(queue, min([queue.due_ms, *(command.deadline_at_ms for command in commands)]))
+
+    def _shed(self, commands: list[Command]) -> list[Command]:
+        """Refuse commands after this step. Return those that must keep waiting, because they may have been applied."""
+        for command in commands:
+            if not command.may_be_applied:
+                self._counters["requests.overloaded"] += 1
+                self._continuations.add(partial(self._resume, command, Overloaded(command.request, RESOLVE_AGAIN_MS)))
+        return [command for command in commands if command.may_be_applied]
 
     def _remove(self, key: bytes) -> list[Command]:
         queue = self.queues.pop(key, None)
@@ -147,6 +162,7 @@ class Waiting(Service):
         now_ms = self._step.now_ms
         commands, queue.commands = queue.commands, []
         if now_ms >= queue.resolve_at_ms:
+            queue.is_blocked = queue.is_resolving
             if commands or not queue.is_resolving:
                 self._resolve(queue)
             else:
