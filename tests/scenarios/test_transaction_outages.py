@@ -1,16 +1,17 @@
 """The keys of a transaction are released without an operator, and an outage does not spread to other keys."""
 
-from collections import Counter
-from functools import partial
 from itertools import count
 
 import pytest
 from support.scenarios import request_id, send_request
 
+from zdynamo import Increment, Put
+from zdynamo.client.api.transactions.methods import transact
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.transactions.records import idempotent_record_key
-from zdynamo.protocol.client import DescribeNode, KeyOperation, QuorumNotMet, Transact, Transacted
+from zdynamo.errors import RequestError
+from zdynamo.protocol.client import DescribeNode, KeyOperation, Mutate, Mutated, QuorumNotMet, Transact, Transacted
 from zdynamo.protocol.keyspace import RECORDS_BUCKET, partition_of, partition_range
 from zdynamo.protocol.peer import Forward
 from zdynamo.protocol.steps import Decide, KeyStep, Release
@@ -21,8 +22,9 @@ PARTITIONS = 8
 
 
 class Bank:
-    def __init__(self, nodes=3):
-        self.sim = simulate(nodes=nodes, partitions=PARTITIONS, membership={"heartbeat_ms": 500, "ping_ms": 1_000})
+    def __init__(self, nodes=3, **settings):
+        membership = {"heartbeat_ms": 500, "ping_ms": 1_000}
+        self.sim = simulate(nodes=nodes, partitions=PARTITIONS, membership=membership, **settings)
         self.simulation = self.sim.simulation
         self.client = self.sim.client().bucket(BUCKET)
         self.client.create_bucket(BUCKET, consistency="linearizable")
@@ -62,10 +64,14 @@ class Bank:
         self.simulation.request(coordinator, request, lambda _: None)
         self.sim.run_until(lambda: bool(seen), 2_000)
 
+    def stored(self, name):
+        return [
+            value for _, value in self.simulation.nodes[name].node.store.scan(b"\0", partition_range(PARTITIONS)[0])
+        ]
+
     def leftovers(self):
         """Return the number of intents and unfinished records on the running nodes."""
-        stores = [process.node.store for process in self.simulation.nodes.values()]
-        stored = [value for store in stores for _, value in store.scan(b"\0", partition_range(PARTITIONS)[0])]
+        stored = [value for name in self.simulation.nodes for value in self.stored(name)]
         return sum(bool(decode_register(value[BIRTH_BYTES:]).sweep_at_ms) for value in stored)
 
     def notices(self, name):
@@ -108,7 +114,18 @@ def test_the_records_appear_in_no_list_of_buckets_and_leave_an_idle_cluster():
     bank.sim.skip_time(130_000)
     bank.sim.purge_tombstones()
 
-    assert [process.node.replica.keys for process in bank.simulation.nodes.values()] == [2, 2, 2]
+    assert [len(bank.stored(name)) for name in "abc"] == [2, 2, 2]
+
+
+def test_status_does_not_count_the_records_as_keys():
+    bank = Bank()
+    send_request(bank.simulation, "a", bank.transaction(["x", "y"]))
+    bank.sim.run_until(lambda: not bank.leftovers(), 1_000)
+    bank.sim.kill("c")
+    bank.sim.start("c")  # It counts by a scan.
+    bank.sim.wait_until_ready()
+
+    assert [bank.client.node_status(name).statistics.store.keys for name in "abc"] == [2, 2, 2]
 
 
 def test_a_bucket_that_is_created_again_has_new_idempotency_keys():
@@ -118,6 +135,40 @@ def test_a_bucket_that_is_created_again_has_new_idempotency_keys():
     bank.client.create_bucket(BUCKET, consistency="linearizable")
 
     assert not send_request(bank.simulation, "a", bank.transaction(["x"], idempotency_key=b"i")).is_replay
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("idempotency_key", [b"", b"i"])
+def test_a_retry_does_not_commit_again_after_another_bucket_was_created_again(idempotency_key, restarts):
+    bank = Bank()
+    bank.client.create_bucket("log", consistency="linearizable")
+    payer = bank.sim.client(deadline_ms=60_000).bucket("log")
+    payer.get("warm")
+    payment = [Increment("x", bucket=BUCKET)] if idempotency_key else [Put("log/1", 1), Increment("x", bucket=BUCKET)]
+    outcomes = []
+
+    def pay():
+        try:
+            outcomes.append((yield from transact(payer, payment, idempotency_key=idempotency_key or None)))
+        except RequestError as error:
+            outcomes.append(error)
+
+    payer._run_in_background(pay())
+    payer._virtual_driver.unreachable = set("abc")
+    bank.sim.run_until(lambda: bank.client.get("x").value == 1, 1_000)
+    partition = bank.sim.partition("log/1", bucket="log")
+    bank.client.drop_bucket("log", force=True)
+    bank.client.create_bucket("log", consistency="linearizable", grouped=True)
+    assert bank.sim.partition("log/1", bucket="log") != partition
+    for name in "abc" if restarts else "":
+        bank.sim.kill(name)
+        bank.sim.start(name)
+    payer._virtual_driver.unreachable = set()
+    bank.sim.run_until(lambda: bool(outcomes))
+
+    assert bank.client.get("x").value == 1
+    assert outcomes[0].may_be_applied
 
 
 def test_during_an_outage_a_transaction_needs_only_the_partitions_of_its_keys():
@@ -185,19 +236,33 @@ def test_status_reports_a_key_whose_record_is_unavailable_until_the_owners_retur
     assert not [each for each in bank.notices(via) if "held" in each]
 
 
-def test_sixteen_clients_that_pay_one_account_take_turns():
-    bank = Bank()
-    payments = Counter()
+@pytest.mark.slow
+@pytest.mark.parametrize("limits", [{"requests_max": 16}, {"in_flight_bytes_max": 2**20}], ids=["requests", "bytes"])
+def test_the_calls_of_a_blocked_key_do_not_crowd_out_those_of_other_keys(limits):
+    bank = Bank(nodes=5, limits=limits)
+    down, key = two_owners_and_a_key(bank)
+    owners = bank.sim.owners(key, bucket=BUCKET)
+    other = bank.find("other", lambda each: each == owners)
+    request = bank.with_record_on([key], lambda owners: lacks_majority_without(down)(owners) and owners[0] in down)
+    bank.run_until_sent(owners[0], request, Decide)
+    for name in down:
+        bank.sim.kill(name)
 
-    def pay(client, response=None):
-        if response:
-            assert type(response) is Transacted
-            payments[client] += 1
-        request = bank.transaction([f"account{client}", "shop"])
-        bank.simulation.request("abc"[client % 3], request, partial(pay, client))
+    def put(key, value=b""):
+        return Mutate(
+            request_id(), "", 5_000, BUCKET, key.encode(), "put", bank.simulation.now("a").wall_ms, value=value
+        )
 
-    for client in range(16):
-        pay(client)
-    bank.sim.run_until(lambda: payments.total() == 64, 3_000)
+    def keep_calling(_=None):
+        bank.simulation.request(owners[0], put(key, bytes(2**16)), keep_calling)
 
-    assert min(payments[client] for client in range(16)) >= 3
+    for _ in range(20):
+        keep_calling()
+    bank.sim.run(1_000)
+    responses = []
+    for _ in range(20):
+        responses.append(send_request(bank.simulation, owners[0], put(other)))
+        bank.sim.run(50)
+
+    assert set(map(type, responses)) == {Mutated}
+    assert bank.leftovers()

@@ -133,6 +133,7 @@ class StepDone(Struct, array_like=True, tag=104, frozen=True, gc=False):
     """The response to a Release or Finish."""
 
     request: RequestId
+    number: int = 0  # Of the intent that this Release has removed.
 
 
 TransactionStep = Hold | Decide | Release | Finish

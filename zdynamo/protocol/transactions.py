@@ -10,6 +10,7 @@ from zdynamo.protocol.linearizable import ANY_VERSION
 TRANSACTION_LEVEL = 7  # The feature level from which nodes serve transactions.
 TRANSACTION_KEYS_MAX = 1_000
 TRANSACTION_BYTES_MAX = 4 * 2**20  # Of the keys, content types and new values of all operations.
+LOCKED_READ_BYTES_MAX = 32 * 2**20  # Of the values that it returns. Half of `limits.in_flight_bytes_max` also applies.
 IDEMPOTENCY_KEY_BYTES_MAX = 1_024
 MEMO_BYTES_MAX = 64 * 2**10
 RETENTION_MS = 600_000  # How long an idempotency key is kept by default.
@@ -56,8 +57,9 @@ class Transact(Struct, array_like=True, tag=36, frozen=True):
     may_rerun: bool = False  # a repetition may have other operations, and a failure leaves the idempotency key unused
     memo: bytes = b""  # at most 64 KiB, which every repetition of a commit returns
     ticket: bytes = b""  # from an earlier response, to keep its priority and to replace its reservations
-    reserves: bool = False  # a locked read keeps its keys for its ticket for about 500 ms, but need not see one moment
-    known_layout: int = 0  # as in `Put`
+    reserves: bool = False  # a locked read keeps its keys for its ticket, but need not see one moment
+    age_ms: int = 0  # of the call; it backdates a new ticket, and others wait twice as long, from 500 to 4,000 ms
+    known_layout: int = 0  # as in `Put`, but unchanged while an earlier attempt may have committed
     trace: bytes = b""  # as in `Get`
     token: bytes = b""
     token_name: str = ""  # the node replaces it, because each token name has its own idempotency keys

@@ -401,6 +401,16 @@ def test_an_atomic_read_discards_the_passes_that_a_transfer_has_interrupted(db, 
     assert (Call in performed) == is_locked
 
 
+def test_values_that_are_known_to_be_too_large_are_not_held(db, monkeypatch):
+    monkeypatch.setattr("zdynamo.client.api.transactions.calls.LOCKED_READ_BYTES_MAX", 150)
+    db.put_many({"alice": bytes(100), "bob": bytes(100)})
+    calls, keys = calls_of(db, None, None), [("bank", b"alice"), ("bank", b"bob")]
+    db._run(calls.get(keys))
+
+    with pytest.raises(errors.InvalidArgument, match="200 bytes: read at most 150"):
+        next(calls.read_locked(keys))
+
+
 @pytest.mark.parametrize(("later", "expected"), [((0, 3), True), ((7, 3), False), ((0, 4), False)])
 def test_an_absent_key_is_unchanged_only_with_the_same_revision_and_reaping_round(later, expected):
     assert is_unchanged(Absent(b"", b"", 0, 3), Absent(b"", b"", *later)) is expected

@@ -339,6 +339,24 @@ def test_a_locked_read_restarts_if_a_key_was_taken_from_it():
     assert list(map(type, owners.response(request).values)) == [Found, Found]
 
 
+def test_a_locked_read_does_not_wait_for_a_transaction_that_began_after_its_call():
+    owners = Coordinators()
+    owners.withheld = Decide
+    owners.begin(puts(b"1"))
+    owners.advance(100)
+
+    assert type(owners.transact(GETS, via="c", age_ms=200)) is Transacted
+
+
+@pytest.mark.parametrize(("age_ms", "patience_ms"), [(0, PATIENCE_MS + 1), (700, 1_400), (2**62, 4_000)])
+def test_the_patience_grows_with_the_age_of_the_call(age_ms, patience_ms):
+    owners = Coordinators()
+
+    owners.transact(GETS, reserves=True, age_ms=age_ms)
+
+    assert [intent.patience_ms for intent in owners.intents()] == [patience_ms] * 2
+
+
 def test_a_reservation_keeps_its_keys_for_the_transaction_with_its_ticket():
     owners = Coordinators()
     ticket = owners.transact(GETS, reserves=True).ticket
@@ -388,6 +406,7 @@ LARGE = bytes(TRANSACTION_BYTES_MAX // 2)
         ([operation("put", b"x", version=-2)], {}, "version is -2"),
         ([operation("expire", b"x", ttl_ms=-2)], {}, "ttl_ms is -2"),
         ([operation("get", b"z"), *puts(b"")], {}, "a get or a reservation cannot"),
+        (GETS, {"age_ms": -1}, "age_ms is -1"),
         (puts(b""), {"reserves": True}, "a get or a reservation cannot"),
         (puts(b""), {"issued_ms": 0}, "issued_ms is 0"),
         (puts(b""), {"idempotency_key": bytes(1_025)}, "the idempotency key has"),
@@ -440,6 +459,19 @@ def test_a_locked_read_of_too_many_bytes_is_refused():
     owners.transact(puts(bytes(20_000)), via="a")
 
     assert "read at most 32768" in owners.transact(GETS).reason
+    assert owners.intents() == []
+
+
+def test_a_locked_read_is_refused_as_soon_as_its_values_exceed_the_limit():
+    owners = Coordinators(in_flight_bytes_max=2**16)
+    owners.transact(puts(bytes(40_000), [b"x"]), via="a")
+    owners.withheld = Hold
+    request = owners.begin(GETS)
+
+    owners.deliver(owners.take_withheld()[:1])
+    owners.resume()
+
+    assert "read at most 32768" in owners.response(request).reason
     assert owners.intents() == []
 
 

@@ -83,8 +83,7 @@ class StepExecutor(Service):
             step = command.step
             if type(step) is Release:
                 released.add(step.attempt_id)
-                self._release(step, register)
-                command.response = StepDone(command.request)
+                command.response = StepDone(command.request, self._release(step, register))
             elif type(step) is Hold and step.attempt_id in released:  # Its intent would only be abandoned.
                 command.response = HoldCancelled(command.request)
             elif register.intent and is_blocked(command, register.intent):
@@ -135,16 +134,17 @@ class StepExecutor(Service):
         status, result = self._executor.change(command, command.mutate, changed, command.key, draw)
         return status, result, Change.between(register, changed)
 
-    def _release(self, release: Release, register: Register) -> None:
-        """Remove the attempt's intent. A late Hold has drawn a number that the record does not list."""
+    def _release(self, release: Release, register: Register) -> int:
+        """Remove the attempt's intent, and return its number or 0. The record does not list that of a late Hold."""
         intent = register.intent
         if intent is None or intent.attempt_id != release.attempt_id:
-            return
+            return 0
         register.intent, register.sweep_at_ms = None, 0
         if intent.change and intent.number == release.number:
             intent.change.apply_to(register)
             # The revision of a tombstone must last as long as after a write that leaves a receipt.
             register.kept_until_ms = max(register.kept_until_ms, self._clock.wall_ms + self._limits.receipt_ms)
+        return intent.number
 
     def _decide(self, command: Command, decide: Decide, register: Register, draw: Draw) -> DataAnswer:
         """Leave a receipt for the attempt, and store its outcome if this is its first Decide."""

@@ -13,7 +13,7 @@ partition has no majority, no node can therefore release the keys. Three rules k
 - If no key has the owners of the record, a probe accompanies the Holds. Without its response, nothing is proposed.
 """
 
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from typing import Any
 
 from msgspec import Struct, msgpack
@@ -25,6 +25,7 @@ from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.events import Effect, Randomness, Reply
 from zdynamo.core.ring.majorities import is_majority, majority_of
+from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transactions import records
 from zdynamo.core.transactions.procedures import Procedures
 from zdynamo.core.transactions.resolver import STEP_DEADLINE_MS, Resolutions
@@ -55,7 +56,7 @@ from zdynamo.protocol.steps import (
     TransactionRecord,
     TransactionStep,
 )
-from zdynamo.protocol.transactions import TRANSACTION_LEVEL, KeyOperation, Transact
+from zdynamo.protocol.transactions import TRANSACTION_LEVEL, Transact
 
 PATIENCE_MS = 500  # How long others wait for a first attempt, plus 1 ms for every `KEYS_PER_MS` keys.
 KEYS_PER_MS = 2
@@ -63,6 +64,7 @@ PATIENCE_MS_MAX = 4_000  # The patience doubles up to this, after each attempt t
 DECIDES_MAX = 3  # If this many have unknown outcomes, the attempt is left to its waiters and the sweep.
 UNFINALIZED = "transactions need feature level 7: upgrade every node, and run zdynamo upgrade finalize"
 CONTENDED = "other transactions have held the keys until the deadline: retry, or use a longer deadline"
+RESTARTED = "the node has restarted, and cannot tell whether a bucket was dropped during the call: retry"
 FORGOTTEN = "the record of the transaction has expired"
 
 
@@ -91,9 +93,13 @@ class Coordinator(Service):
         self._procedures = procedures
         self._resolver = resolver
         self._random = random
+        self._first_layout = 0  # This process knows of no drop that has ended before this layout.
 
     def handlers(self) -> Handlers:
         return {Transact: self.begin}
+
+    def on_view(self, placement: Placement, before: Placement | None) -> None:
+        self._first_layout = self._first_layout or placement.layout
 
     def begin(self, client: bytes, request: Transact, due_ms: int) -> list[Effect]:
         """Start a request unless it is invalid or too large for now. Each key counts as a request."""
@@ -105,8 +111,10 @@ class Coordinator(Service):
         if self._pending.unanswered and self._pending.free_requests(self._limits) < len(request.operations):
             return [Reply(client, self._admission.overloaded(request.request))]
         if not request.ticket:
-            request = replace(request, ticket=(self._clock.wall_ms << 64 | self._random.getrandbits(64)).to_bytes(16))
-        transaction = Transaction(request, due_ms, PATIENCE_MS + len(request.operations) // KEYS_PER_MS)
+            began_ms = max(0, self._clock.wall_ms - request.age_ms)
+            request = replace(request, ticket=(began_ms << 64 | self._random.getrandbits(64)).to_bytes(16))
+        patience_ms = max(2 * request.age_ms, PATIENCE_MS + len(request.operations) // KEYS_PER_MS)
+        transaction = Transaction(request, due_ms, min(patience_ms, PATIENCE_MS_MAX))
         return self._procedures.run(self._serve(client, transaction))
 
     async def _serve(self, client: bytes, transaction: Transaction) -> None:
@@ -146,7 +154,7 @@ class Coordinator(Service):
         if refusal := await self._future_time_refusal(transaction):
             return refusal
         self._counters["transactions.attempts"] += 1
-        steps = self._holds(transaction, request.operations)
+        steps = self._holds(transaction)
         if transaction.needs_probe:
             probe = self._record_step(transaction, Release(transaction.attempt_id))  # It changes nothing.
             steps.append(replace(probe, deadline_ms=min(probe.deadline_ms, transaction.patience_ms)))
@@ -155,10 +163,10 @@ class Coordinator(Service):
             self._abort(transaction)
             is_probe_late = transaction.needs_probe and type(responses[-1]) is OutcomeUnknown
             return None if is_probe_late else _not_committed(errors[0])
-        if refusal := self._bucket_refusal(transaction, transaction.layout):
+        held = responses[: len(request.operations)]
+        if refusal := self._bucket_refusal(transaction, transaction.layout) or self._size_refusal(request, held):
             self._abort(transaction)
             return refusal
-        held = responses[: len(request.operations)]
         if HoldFailed in map(type, held):
             self._abort(transaction)
             return await self._fail(transaction, held)
@@ -222,13 +230,11 @@ class Coordinator(Service):
         return unknown, False
 
     async def _verify(self, transaction: Transaction, held: list[Held]) -> ClientAnswer | None:
-        """Complete a locked read. If every intent is still there, they all existed at one moment."""
+        """Complete a locked read. If the Releases find the same intents, these all existed at one moment."""
         request = transaction.request
         if not request.reserves:
-            checks = [KeyOperation(each.bucket, each.key, "check") for each in request.operations]
-            again = await self._procedures.ask(self._holds(transaction, checks), (Held,))
-            self._abort(transaction)
-            if [getattr(each, "number", 0) for each in again] != [each.number for each in held]:
+            released = await self._procedures.ask(self._releases(transaction, self._left_ms(transaction)), (StepDone,))
+            if [getattr(each, "number", 0) for each in released] != [each.number for each in held]:
                 return None
         elif request.unreserved:
             self._abort(transaction, set(request.unreserved))
@@ -248,16 +254,16 @@ class Coordinator(Service):
 
     def _abort(self, transaction: Transaction, buckets: Container[str] = ()) -> None:
         """Discard the intents of an attempt that cannot commit, by default in all buckets. Waiters resolve the rest."""
-        request, release = transaction.request, Release(transaction.attempt_id)
-        self._procedures.send(
-            [
-                KeyStep(request.request, "", STEP_DEADLINE_MS, each.bucket, each.key, release)
-                for each in request.operations
-                if not buckets or each.bucket in buckets
-            ]
-        )
+        releases = self._releases(transaction, STEP_DEADLINE_MS)
+        self._procedures.send([each for each in releases if not buckets or each.bucket in buckets])
 
-    def _holds(self, transaction: Transaction, operations: Sequence[KeyOperation]) -> list[KeyStep]:
+    def _releases(self, transaction: Transaction, deadline_ms: int) -> list[KeyStep]:
+        request, release = transaction.request, Release(transaction.attempt_id)
+        return [
+            KeyStep(request.request, "", deadline_ms, each.bucket, each.key, release) for each in request.operations
+        ]
+
+    def _holds(self, transaction: Transaction) -> list[KeyStep]:
         request, left_ms = transaction.request, self._left_ms(transaction)
         issued_ms = self._clock.wall_ms if request.is_locked_read else request.issued_ms
         shared = transaction.attempt_id, transaction.record_key, issued_ms, request.ticket, transaction.patience_ms
@@ -266,7 +272,7 @@ class Coordinator(Service):
                 request.request, "", left_ms, each.bucket, each.key, Hold(*shared, each, request.reserves),
                 transaction.layout,
             )
-            for each in operations
+            for each in request.operations
         ]  # fmt: skip
 
     def _record_step(self, transaction: Transaction, step: TransactionStep) -> KeyStep:
@@ -288,11 +294,19 @@ class Coordinator(Service):
         )  # fmt: skip
 
     def _bucket_refusal(self, transaction: Transaction, known_layout: int) -> ClientAnswer | None:
-        """Return a refusal unless every bucket is linearizable, and has been active since that layout."""
+        """Return a refusal unless every bucket is linearizable, and has been active since that layout.
+
+        The record's key depends on the buckets, so a retry after a drop would miss the outcome of an earlier attempt.
+        """
         request = transaction.request
-        for name in dict.fromkeys([each.bucket for each in request.operations]):
+        if request.attempt > 1 and 0 < known_layout < self._first_layout:
+            return Refused(request.request, RESTARTED, retry=True)
+        kinds = {name: self._buckets.kind_of(name) for name in dict.fromkeys([op.bucket for op in request.operations])}
+        if request.idempotency_key:
+            kinds.setdefault(request.bucket, "linearizable")  # As a scope, a bucket of any kind will do.
+        for name, kind in kinds.items():
             step = KeyStep(request.request, "", 0, name, b"", Release(b""), known_layout)
-            if refusal := bucket_refusal(step, self._buckets.kind_of(name), self._buckets):
+            if refusal := bucket_refusal(step, kind, self._buckets):
                 self._counters["requests.refused"] += 1
                 return refusal
         return None
@@ -318,10 +332,18 @@ class Coordinator(Service):
                 return QuorumNotMet(request.request, majority_of(owners), len(reachable.intersection(owners)), reason)
         return None
 
+    def _size_refusal(self, request: Transact, held: list[Any]) -> Refused | None:
+        """Refuse a locked read whose values have exceeded the limit, and thereby ended the wait for its Holds."""
+        size = value_bytes_in([each.value for each in held if type(each) is Held and type(each.value) is Found])
+        bytes_max = self._procedures.value_bytes_max
+        if size <= bytes_max:
+            return None
+        return Refused.invalid(
+            request.request, f"the values have {size} bytes or more: read at most {bytes_max} at once"
+        )
+
     def _admit_values(self, client: bytes, response: Transacted) -> ClientAnswer:
         size = value_bytes_in(each for each in response.values if type(each) is Found)
-        if size > (bytes_max := self._limits.in_flight_bytes_max // 2):
-            return Refused.invalid(response.request, f"the values have {size} bytes: read at most {bytes_max} at once")
         return response if self._admission.reserve(client, size) else self._admission.overloaded(response.request)
 
 

@@ -15,8 +15,10 @@ from msgspec import Struct
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.step_chunks import Receive, StepChunks
+from zdynamo.protocol.client import Found, value_bytes_in
 from zdynamo.protocol.peer import DataAnswer
-from zdynamo.protocol.steps import STEP_RESPONSES, KeyStep
+from zdynamo.protocol.steps import STEP_RESPONSES, Held, KeyStep
+from zdynamo.protocol.transactions import LOCKED_READ_BYTES_MAX
 
 Procedure = Coroutine["Round", None, None]
 
@@ -27,6 +29,7 @@ class Round(Struct):
     responses: list[Any]
     missing: int
     expected: tuple[type, ...]  # Any other response ends the wait.
+    free_bytes: int  # For the values in the responses. Exceeding them also ends the wait.
     procedure: Procedure | None = None  # Set once it is suspended.
 
 
@@ -38,6 +41,7 @@ class Procedures(Service):
         self._chunks = chunks
         self._continuations = context.continuations
         self.effects: list[Effect] = []  # Of the running procedure.
+        self.value_bytes_max = min(LOCKED_READ_BYTES_MAX, self._limits.in_flight_bytes_max // 2)  # Of one round.
 
     def run(self, procedure: Procedure) -> list[Effect]:
         """Run a procedure until it waits or ends, and return its effects."""
@@ -49,8 +53,11 @@ class Procedures(Service):
         return effects
 
     async def ask(self, steps: Sequence[KeyStep], expected: tuple[type, ...] = (object,)) -> list[Any]:
-        """Send steps once, and return their responses. After an unexpected one, those still missing are None."""
-        round = Round([None] * len(steps), len(steps), expected)
+        """Send steps once, and return their responses.
+
+        After an unexpected response, or one whose value exceeds `value_bytes_max` in total, the missing ones are None.
+        """
+        round = Round([None] * len(steps), len(steps), expected, self.value_bytes_max)
         self.send(steps, partial(self._on_response, round))
         if round.missing:
             await _suspend(round)
@@ -64,7 +71,9 @@ class Procedures(Service):
         if not round.missing:
             return []
         round.responses[index] = response
-        round.missing = round.missing - 1 if isinstance(response, round.expected) else 0
+        if type(response) is Held and type(response.value) is Found:
+            round.free_bytes -= value_bytes_in([response.value])
+        round.missing = round.missing - 1 if isinstance(response, round.expected) and round.free_bytes >= 0 else 0
         if round.missing or round.procedure is None:
             return []
         if type(response) in STEP_RESPONSES:

@@ -55,6 +55,8 @@ def _option_error(request: Transact) -> str:
         return f"retention_ms is {request.retention_ms}: use 1 to {TTL_MS_MAX}"
     if len(request.memo) > MEMO_BYTES_MAX:
         return f"the memo has {len(request.memo)} bytes: use at most {MEMO_BYTES_MAX}"
+    if request.age_ms < 0:
+        return f"age_ms is {request.age_ms}: use the time since the call began, or 0"
     if len(request.ticket) not in (0, TICKET_BYTES):
         return f"the ticket has {len(request.ticket)} bytes: pass the ticket of a response"
     return ""

@@ -2,6 +2,7 @@
 
 An atomic read gets all its keys until two successive passes match. A key never returns to an earlier state, so all
 values were then current between the passes. If writes keep changing the keys, a node holds them for a *locked read*.
+That reports the *age* of the call, so that the time already spent counts towards its priority and its patience.
 """
 
 from collections.abc import Callable, Sequence
@@ -21,9 +22,11 @@ from zdynamo.protocol.client import (
     OutcomeUnknown,
     Topology,
     Transacted,
+    value_bytes_in,
 )
 from zdynamo.protocol.linearizable import version_in
 from zdynamo.protocol.transactions import (
+    LOCKED_READ_BYTES_MAX,
     TRANSACTION_BYTES_MAX,
     TRANSACTION_KEYS_MAX,
     TRANSACTION_LEVEL,
@@ -57,9 +60,10 @@ class TransactionCalls:
         self._bucket = bucket
         self._deadline_ms = deadline_ms
         self._now_ms = now_ms
-        self._due_ms = now_ms() + deadline_ms
+        self._began_ms = now_ms()
         self._known_topology = known_topology
         self._token = token
+        self._sizes: dict[Key, int] = {}  # Of the values that gets have returned.
 
     def send(
         self, operations: Sequence[KeyOperation], *, skips_queue: bool = False, **fields: Any
@@ -86,7 +90,11 @@ class TransactionCalls:
             outcomes = [(yield self._call(gets[0]))]
         else:
             outcomes = yield Batch(gets, read=raw_outcome, deadline_ms=self._left_ms())
-        return list(map(_state_of, keys, outcomes))
+        states = list(map(_state_of, keys, outcomes))
+        self._sizes |= {
+            key: value_bytes_in([each]) for key, each in zip(keys, states, strict=True) if type(each) is Found
+        }
+        return states
 
     def read_atomically(self, keys: Sequence[Key]) -> StepsTo[list[State]]:
         """Return the states that the keys had at one moment during the call."""
@@ -102,7 +110,13 @@ class TransactionCalls:
 
     def read_locked(self, keys: Sequence[Key], **fields: Any) -> StepsTo[list[State]]:
         """Return the states of keys that a node holds meanwhile. `fields` are those of `Transact`."""
-        response = yield from self.send([KeyOperation(*key, "get") for key in keys], skips_queue=True, **fields)
+        if (size := sum(self._sizes.get(key, 0) for key in keys)) > LOCKED_READ_BYTES_MAX:  # A Hold rewrites its value.
+            raise errors.InvalidArgument(
+                f"the keys keep changing, and their values have {size} bytes: "
+                f"read at most {LOCKED_READ_BYTES_MAX} at once"
+            )
+        gets = [KeyOperation(*key, "get") for key in keys]
+        response = yield from self.send(gets, skips_queue=True, age_ms=self._now_ms() - self._began_ms, **fields)
         return list(answer_of(response, Transacted).values)
 
     def _require_level(self) -> StepsTo[None]:
@@ -117,7 +131,7 @@ class TransactionCalls:
         return Call(request, read=raw_outcome, deadline_ms=self._left_ms(), **options)
 
     def _left_ms(self) -> int:
-        left_ms = self._due_ms - self._now_ms()
+        left_ms = self._began_ms + self._deadline_ms - self._now_ms()
         if left_ms <= min(MARGIN_MS_MAX, self._deadline_ms // 10):
             raise errors.DeadlineExceeded(
                 f"the transaction did not finish within {self._deadline_ms} ms, and nothing was written: "
