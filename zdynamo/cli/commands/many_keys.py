@@ -27,6 +27,7 @@ from zdynamo.cli.outcomes import is_linearizable
 from zdynamo.client.api.bulk_delete import delete_listed
 from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.operations import delete_many, get_batch
+from zdynamo.client.api.steps import BatchOrSteps
 from zdynamo.client.engine.calls import Batch, T
 from zdynamo.client.values import Value
 from zdynamo.common.parsing.text import read_lines
@@ -129,11 +130,14 @@ def _count_keys(client: "Client", prefix: bytes, bucket: str) -> int:
     return count
 
 
-def _apply_to_input(client: "Client", operation: Callable[..., Batch[T]], options: dict[str, Any]) -> Iterator[T]:
+def _apply_to_input(
+    client: "Client", operation: Callable[..., BatchOrSteps[T]], options: dict[str, Any]
+) -> Iterator[T]:
     """Apply a multi-key operation to the keys of standard input, and yield the results of each page."""
     sender = BulkSender(client._now_ms, client._deadline_ms)
     for page in _pages(options["bucket"]):
         batch = operation(client, page, return_exceptions=True, **options)
+        assert isinstance(batch, Batch), "a page is smaller than a part"
         yield batch.read(client._run(sender.send(batch.requests)))
 
 
