@@ -10,7 +10,7 @@ from zdynamo.core.coordinator import plain_chunks
 from zdynamo.core.coordinator.admission import ATTEMPT_AGE_MS_MAX
 from zdynamo.core.events import Reply, Send, Tick, ViewChanged
 from zdynamo.core.settings import NodeLimits
-from zdynamo.protocol.chunks import key_requests
+from zdynamo.protocol.chunks import key_requests, requests_of
 from zdynamo.protocol.client import (
     CONTEXT_BYTES_MAX,
     Absent,
@@ -29,6 +29,7 @@ from zdynamo.protocol.refusals import RefusalCause
 
 GETS = GetKeys(request_id(1), "", 1_000, "default", (b"a", b"b"))
 PUTS = WriteKeys(request_id(1), "", 1_000, "default", (b"a", b"b"), "put", (b"1", b"2"), ("", ""))
+DELETES = WriteKeys(request_id(10), "", 1_000, "default", (b"a", b"b"), "delete")
 UNDECIDED = KeysServed(request_id(1), (None, None))
 
 
@@ -94,6 +95,46 @@ def test_the_keys_of_a_chunk_share_one_batch_and_one_response():
     assert responses(effects) == []
     assert [(type(each), each.request) for each in written.results] == [(Done, request_id(2)), (Done, request_id(3))]
     assert [found.siblings[0].value for found in read.results] == [b"1", b"2"]
+
+
+def test_the_deletes_of_a_chunk_share_one_read_and_one_write():
+    node = node_at(NEWEST)
+    agreed(node, node.submit(PUTS), StoreReplicas)
+
+    reading = node.submit(replace(DELETES, keys=(b"a", b"absent", b"b")))
+    writing = agreed(node, reading, FetchReplicas)
+    [deleted] = responses(agreed(node, writing, StoreReplicas))
+
+    assert [len(each.message.group) for each in sent(reading, FetchReplicas)] == [3, 3]
+    assert [len(each.message.group) for each in sent(writing, StoreReplicas)] == [2, 2]
+    assert (responses(writing), [each.changed for each in deleted.results]) == ([], [True, False, True])
+
+
+def test_a_chunk_deletes_a_value_that_its_coordinator_has_missed():
+    owners = Owners("abc", "abc")
+    for key, reached in ((b"known", "abc"), (b"also known", "abc"), (b"missed", "bc")):
+        owners.send("b", Put(owners.next_id(), "", 5_000, "default", key, b"value", ""))
+        owners.flow(reached, object)
+        owners.in_flight.clear()
+    keys = (b"known", b"missed", b"also known")
+
+    deleted = owners.send("a", replace(DELETES, request=request_id(100), keys=keys))
+    owners.flow("abc", object)
+    read = owners.send("c", replace(GETS, request=request_id(200), keys=keys))
+    owners.flow("abc", object)
+
+    assert [each.changed for each in owners.response(deleted).results] == [True] * 3
+    assert [type(each) for each in owners.response(read).results] == [Absent] * 3
+
+
+def test_the_retries_of_a_chunk_share_one_read_and_one_write():
+    node = node_at(NEWEST)
+
+    reading = node.submit(*[replace(put, attempt=2) for put in requests_of(PUTS)])
+    writing = agreed(node, reading, FetchReplicas)
+
+    assert responses(writing) == []
+    assert list(map(type, responses(agreed(node, writing, StoreReplicas)))) == [Done] * 2
 
 
 def test_each_key_that_misses_its_quorum_has_an_unknown_outcome():
