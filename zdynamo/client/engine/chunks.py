@@ -25,7 +25,7 @@ from zdynamo.client.engine.direct_reads import is_large_batch
 from zdynamo.client.engine.flow.limits import value_bytes_of
 from zdynamo.client.engine.flow.window import Window
 from zdynamo.client.engine.policy import chunk_policy
-from zdynamo.client.engine.routing import SMALL_BYTES_MAX, Link, Routes
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN, SMALL_BYTES_MAX, Link, Routes
 from zdynamo.protocol.chunks import key_requests
 from zdynamo.protocol.client import (
     CHUNK_KEYS_MAX,
@@ -187,6 +187,8 @@ def _groups(requests: Sequence[Any], positions: list[int], routes: Routes) -> It
     for partition, members in by_partition.items():
         by_owners[routes.partitions[partition]] += members
     first_node = chunk_policy(type(first), first.bucket, routes).first_node
+    if first_node == "first_near_unless_pipelining":
+        first_node = "any_near" if len(requests) >= PIPELINING_CALLS_MIN else "first_near"
     by_node = defaultdict[object, list[int]](list)
     for owners, members in by_owners.items():
         node = None if first_node == "any_near" else routes.pick(first, first_node, (), owners)
