@@ -10,6 +10,7 @@ from zdynamo.client.engine.core import ClientCore
 from zdynamo.client.engine.events import Answered, Cancelled, Complete, Connected, Disconnected, Send, Tick
 from zdynamo.client.engine.flow.window import WINDOW
 from zdynamo.client.engine.outcomes import DeadlinePassed
+from zdynamo.client.engine.routing import PIPELINING_CALLS_MIN
 from zdynamo.protocol.chunks import key_requests, requests_of
 from zdynamo.protocol.client import (
     KEEP_TTL,
@@ -55,7 +56,8 @@ class Scene:
             self.core._routes.linearizable.add("default")
         self.batch = Batch(requests or many(), read=list, deadline_ms=deadline_ms, due_ms=deadline_ms)
         self.completions = []
-        self.sent = messages(self.step(self.batch))
+        self.effects = self.step(self.batch)
+        self.sent = messages(self.effects)
         self.chunk = self.sent[0]
 
     def step(self, event, after_ms=0):
@@ -150,6 +152,34 @@ def test_one_chunk_leaves_most_of_the_window_to_others():
 
     assert max(sizes) < WINDOW / 2
     assert WINDOW <= sum(sizes) < 1.5 * WINDOW
+
+
+def nodes_of(effects):
+    return [each.address for each in effects if type(each) is Send and type(each.message) is WriteKeys]
+
+
+def test_a_silent_node_gets_no_further_chunks_of_a_large_batch_of_puts():
+    scene = Scene(many(count=3_000))
+    waiting = [each for each in scene.effects if type(each) is Send and each.address != A]
+    later = []
+
+    for send in waiting:
+        served = KeysServed(send.message.request, (DONE,) * len(send.message.keys))
+        effects = scene.step(Answered(send.address, served))
+        waiting += [each for each in effects if type(each) is Send and each.address != A]
+        later += nodes_of(effects)
+
+    assert sum(len(each.message.keys) for each in waiting) >= 3_000 - 2 * WINDOW / 3
+    assert later.count(A) <= 1
+
+
+@pytest.mark.parametrize("requests", [many(count=PIPELINING_CALLS_MIN - 1), many(DELETE, count=3_000)])
+def test_deletes_and_small_batches_of_puts_stay_with_their_first_owner(requests):
+    scene = Scene(requests)
+
+    second = scene.step(Batch(requests[:10], read=list, deadline_ms=5_000, due_ms=5_000))
+
+    assert set(nodes_of(scene.effects + second)) == {A}
 
 
 def test_a_long_batch_gets_its_calls_gradually():
