@@ -11,7 +11,7 @@ first of these rules that matches. Rules 1 to 3 match only if the second node is
 2. It leaves if its node has been silent for `SILENT_SHARE` of the deadline.
 3. It leaves if the second node *keeps up* and is *fast*. A node that only just keeps up cannot take a whole window.
 4. It leaves for a token of the retry budget if there is spare capacity: the second node keeps up, or some call has
-   just been served promptly.
+   just been served promptly. The latter does not suffice for a chunk, whose own batch may have filled the queues since.
 5. It leaves for a token if it has timed out at a node that is cut off or slow. That fault can make idle nodes slow too.
 6. Otherwise, it stays.
 
@@ -261,7 +261,7 @@ class Failover:
             fast_ms = max(self._health.silence_ms, FAST_SHARE * waited_ms)
             if keeps_up and max(other.latency_ms, latest.latency_ms) <= fast_ms:
                 return True  # Rule 3.
-        if keeps_up or now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN:
+        if keeps_up or (now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN and type(call) is not Chunk):
             return self._spend(call, now_ms)  # Rule 4.
         if waited_ms >= call.timeout_ms and self._health.is_cut_off_or_slow(link):
             return self._spend(call, now_ms)  # Rule 5.
