@@ -92,14 +92,16 @@ class Turn:
             effects += step(message, now)
         for lost in incoming.unreachable:
             effects += step(lost, now)
-        if len(incoming.frames) > 1:
-            incoming.frames.sort(key=is_data_frame)
-        if (incoming.frames or incoming.requests) and self._node.placement is not None:
-            self._store.prefetch(KeysToRead(incoming.frames, incoming.requests, self._node.placement))
-        for frame in incoming.frames:
-            effects += step(FromPeer(frame, incoming.waited_ms), now)
-        if incoming.requests:
-            effects += step(FromClients(incoming.requests, incoming.waited_ms), now)
+        frames = incoming.frames
+        if frames or incoming.requests:
+            if len(frames) > 1:
+                frames.sort(key=is_data_frame)
+            if self._node.placement is not None:
+                self._store.prefetch(KeysToRead(frames, incoming.requests, self._node.placement))
+            for frame in frames:
+                effects += step(FromPeer(frame, incoming.waited_ms), now)
+            if incoming.requests:
+                effects += step(FromClients(incoming.requests, incoming.waited_ms), now)
         if self._timers.next_due_ms <= now.monotonic_ms:
             effects += step(Tick(), now)
 
@@ -116,10 +118,9 @@ class Turn:
             effects = self._held.release() + effects
         if self._continuations.waiting:
             self._continuations.wake()
-        disk_space = self._store.disk_space
-        if disk_space != self._disk_space:
-            self._disk_space = disk_space
-            effects.append(_disk_space_event(disk_space))
+        if self._store.disk_space != self._disk_space:
+            self._disk_space = self._store.disk_space
+            effects.append(_disk_space_event(self._disk_space))
         return _by_recipient(effects) if effects else Outgoing(effects)
 
 
