@@ -15,6 +15,9 @@ first of these rules that matches. Rules 1 to 3 match only if the second node is
 5. It leaves for a token if it has timed out at a node that is cut off or slow. That fault can make idle nodes slow too.
 6. Otherwise, it stays.
 
+Without spare capacity, a late call sends no probe, and a timeout makes its node unresponsive only if a probe
+confirms it. A client with few calls would otherwise take each busy node for a silent one.
+
 A retry after a missed quorum needs a token, unless it is the first or leaves an unhealthy node. A call that fails fast
 needs none either, because it would otherwise be retried until its deadline. Because a single node may bridge a network
 partition, the owners are followed by the nodes that have lost the fewest of them.
@@ -59,6 +62,7 @@ PENDING_MS = 2_000  # After a missed quorum, how long a call waits for a distant
 MISSED_QUORUM_NODES_MAX = 8
 BACKOFF_MS = 10  # Delay before retrying a refused call. It doubles with each retry.
 BACKOFF_MAX_MS = 200
+BEHIND_MS = 1_000  # After it has refused a request as late, a node counts as behind for this long.
 REMAINING_MS_MIN = 5  # Minimum remaining time for a retry.
 # A linearizable request that every node has refused is not retried in the last tenth of its deadline or the last two
 # round trips, up to this long. A retry that cannot be answered in time would turn a definite failure into an
@@ -162,6 +166,8 @@ class Failover:
     def _grant_hedge(self, call: Call[Any], link: Link, other: Link, late_ms: int, now_ms: int) -> bool:
         """Apply `_grant_retry` if `other` has responded recently. Otherwise, probe it and return False."""
         waited_ms = now_ms - link.outstanding[call.id]
+        if link.rank <= other.rank and not self._has_spare_capacity(call, link, other, now_ms):
+            return False  # Rule 6 applies, whatever a probe would show.
         if now_ms - other.received_at_ms > waited_ms // 2:
             # If the other node is silent too, they may share a stalled disk, or the client's own network is at fault.
             self._health.ping(other, now_ms)
@@ -179,8 +185,7 @@ class Failover:
         quiet_since_ms = max(sent_at_ms, link.received_at_ms)
         is_silent = now_ms - quiet_since_ms >= call.timeout_ms
         if is_silent:
-            self._health.on_silence(link, now_ms)
-            self._health.expire_probes(call.timeout_ms, now_ms)
+            self._on_silence(call, link, now_ms, silent_ms=now_ms - quiet_since_ms)
         other = None if call.bound_to else self._routes.pick(call.request, call.policy.first_node, [*call.tried, link])
         if call.can_resend and other and call.id not in other.outstanding:
             if call.value_bytes > DIRECT_BYTES_MAX:
@@ -194,6 +199,15 @@ class Failover:
         next_at_ms = (now_ms if is_silent else quiet_since_ms) + call.timeout_ms
         leave_at_ms = quiet_since_ms + _silent_ms_max(call)
         return leave_at_ms if now_ms < leave_at_ms < next_at_ms else next_at_ms
+
+    def _on_silence(self, call: Call[Any], link: Link, now_ms: int, *, silent_ms: int) -> None:
+        """Avoid a node that has ignored a call. While the other nodes are slow too, let a probe decide."""
+        other = self._latest_server(link)
+        if not other or silent_ms >= _silent_ms_max(call) or self._has_spare_capacity(call, link, other, now_ms):
+            self._health.on_silence(link, now_ms)
+        else:
+            self._health.ping(link, now_ms)
+        self._health.expire_probes(call.timeout_ms, now_ms)
 
     def on_missed_quorum(self, call: Call[Any], now_ms: int) -> Link | int | None:
         """Choose a node that has not had the call yet, or return None if the call has failed.
@@ -224,6 +238,17 @@ class Failover:
         is_free = len(call.tried) <= 1 or not call.tried[-1].is_healthy or call.fails_fast(now_ms)
         return other if is_free or self._budget.spend(self.calls, now_ms) else None
 
+    def on_late_refusal(self, call: Call[Any], link: Link, now_ms: int) -> int:
+        """Redirect a linearizable call to its first owner if all owners are behind. Return its delay, or else 0."""
+        link.refused_late_at_ms = now_ms
+        owners = [owner for owner in self._routes.owners(call.request) if owner.is_healthy]
+        are_behind = owners and all(now_ms - owner.refused_late_at_ms < BEHIND_MS for owner in owners)
+        if not (are_behind and call.policy.is_linearizable):
+            return 0
+        call.detach()
+        call.tried = []
+        return max(BACKOFF_MS, min(BEHIND_MS // 2, safe_retry_at_ms(call) - now_ms))
+
     def on_overtaking(self, call: Call[Any], link: Link, now_ms: int) -> None:
         """Prefer `link`, which has completed a call, to the nodes at which that call had stalled before."""
         call.bridge = "" if link in self._routes.owners(call.request) else link.address
@@ -249,23 +274,32 @@ class Failover:
         """Return True if the rules allow an attempt on `other`, and spend any token that it needs."""
         sent_at_ms = link.outstanding[call.id]
         waited_ms = now_ms - sent_at_ms
-        # An unused node may only seem idle, so the one that has served a call most recently must keep up too.
-        others = (each for each in self._routes.links.values() if each is not link and each.is_healthy)
-        latest = max(others, key=lambda each: each.served_at_ms, default=other)
-        keeps_up = all(self._health.keeps_up(each, sent_at_ms, now_ms) for each in (other, latest))
         if link.rank > other.rank:
             if self._backlog and not call.skips_queue and waited_ms <= QUEUEING_SHARE * call.deadline_ms:
                 return False  # Rule 1.
             if now_ms - max(sent_at_ms, link.received_at_ms) >= _silent_ms_max(call):
                 return True  # Rule 2.
             fast_ms = max(self._health.silence_ms, FAST_SHARE * waited_ms)
-            if keeps_up and max(other.latency_ms, latest.latency_ms) <= fast_ms:
+            compared = other, self._latest_server(link) or other
+            if all(each.latency_ms <= fast_ms and self._health.keeps_up(each, sent_at_ms, now_ms) for each in compared):
                 return True  # Rule 3.
-        if keeps_up or (now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN and type(call) is not Chunk):
+        if self._has_spare_capacity(call, link, other, now_ms):
             return self._spend(call, now_ms)  # Rule 4.
         if waited_ms >= call.timeout_ms and self._health.is_cut_off_or_slow(link):
             return self._spend(call, now_ms)  # Rule 5.
         return False  # Rule 6.
+
+    def _has_spare_capacity(self, call: Call[Any], link: Link, other: Link, now_ms: int) -> bool:
+        """Return True if the other nodes show that no overload explains the call's wait at `link`."""
+        sent_at_ms = link.outstanding[call.id]
+        is_prompt = now_ms - self._health.prompt_at_ms < SILENCE_MS_MIN and type(call) is not Chunk
+        compared = other, self._latest_server(link) or other  # An unused node may only seem idle.
+        return is_prompt or all(self._health.keeps_up(each, sent_at_ms, now_ms) for each in compared)
+
+    def _latest_server(self, link: Link) -> Link | None:
+        """Return the healthy node other than `link` that has served a call most recently."""
+        others = (each for each in self._routes.links.values() if each is not link and each.is_healthy)
+        return max(others, key=lambda each: each.served_at_ms, default=None)
 
     def _spend(self, call: Call[Any], now_ms: int) -> bool:
         return (self._chunks_budget if type(call) is Chunk else self._budget).spend(self.calls, now_ms)
