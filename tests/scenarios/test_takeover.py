@@ -59,6 +59,13 @@ class Cluster:
     def load_through_third_owner(self):
         self.load_all_owners(via=self.third)
 
+    def run_long_turns(self):
+        """Give the second owner a turn of 60 ms, and then a shorter one."""
+        for turn_ms in (60, 20):
+            self.delay_commits([self.second], turn_ms)
+            self.call(self.first, self.keys[2])
+            self.simulation.run(turn_ms + 5)
+
     def store_large_value(self, mib=3):
         self.call(self.first, self.keys[0], value=bytes(mib * 2**20))
         self.simulation.run(3_000)
@@ -101,7 +108,10 @@ def idle_failover_ms():
     return cluster.hedge()
 
 
-@pytest.mark.parametrize("work", [Cluster.load_all_owners, Cluster.load_through_third_owner, Cluster.store_large_value])
+@pytest.mark.parametrize(
+    "work",
+    [Cluster.load_all_owners, Cluster.load_through_third_owner, Cluster.store_large_value, Cluster.run_long_turns],
+)
 def test_a_delay_that_the_work_explains_causes_no_claim(work):
     cluster = Cluster()
     work(cluster)
@@ -149,6 +159,16 @@ def test_a_queue_does_not_delay_the_takeover_from_a_frozen_owner(client, hedge_a
     cluster.simulation.run(hedge_after_ms)  # A client waits at least for its usual latency before it hedges.
 
     assert cluster.hedge(client=client) <= 1.2 * idle_failover_ms()
+
+
+def test_long_turns_do_not_delay_the_takeover_from_a_frozen_owner():
+    cluster = Cluster()
+    cluster.run_long_turns()
+    cluster.delay_commits([], 0)
+    cluster.simulation.nodes[cluster.first].pause()
+    cluster.simulation.run(240)  # A client's usual latency is about four turns.
+
+    assert cluster.hedge() <= 1.2 * idle_failover_ms()
 
 
 def test_the_batches_of_another_client_do_not_keep_a_request_at_a_slow_owner():

@@ -10,8 +10,9 @@ LARGE_BYTES = 64 * 2**10  # Only larger records are refused because of the respo
 CONNECTION_BYTES_MAX = 16 * 2**20  # Responses for one client or peer. The last admitted record may exceed it.
 RETRY_READ_MS = 20  # Time after which a client retries a read that exceeded a budget.
 DELAY_KEPT_MS = 5_000  # A transfer delay applies for this long plus twice its own length.
-OVERLOADED_MS = 100  # A node is overloaded if its input waits this long for the next turn.
+OVERLOADED_MS = 20  # A node is overloaded if its input waits this long for the next turn.
 OVERLOAD_KEPT_MS = 500
+PEAK_HALF_LIFE_MS = 1_000  # Of the longest wait. A peer may still have a backlog when this node has worked off its own.
 
 
 class TransferDelays:
@@ -80,12 +81,13 @@ class Congestion:
         self.peers = ResponseBudget()
         self.paused_at_ms = -1  # The last turn whose input may have waited through a pause of this node.
         self._overloaded_at_ms = 0
-        self._waited_ms = 0
+        self._waited_ms = 0  # The recent peak, because long and short turns alternate.
 
     def on_long_wait(self, waited_ms: int, now_ms: int) -> None:
         """Record a turn whose input has waited for at least `OVERLOADED_MS`."""
+        peak_ms = self.overload_ms(now_ms) / 2 * 0.5 ** ((now_ms - self._overloaded_at_ms) / PEAK_HALF_LIFE_MS)
+        self._waited_ms = max(int(peak_ms), min(waited_ms, OVERLOAD_KEPT_MS))
         self._overloaded_at_ms = now_ms
-        self._waited_ms = min(waited_ms, OVERLOAD_KEPT_MS)
         if waited_ms >= WRITE_WAIT_MS_MAX:
             self.paused_at_ms = now_ms
 

@@ -3,7 +3,8 @@
 A late request is no reason to try the next owner: if all nodes are slow, a second proposer only outbids the first. The
 forwarding node pings the owners instead, and moves on from one that *lags* behind a majority (`peers/round_trips.py`)
 by more than its work explains (`takeover.py`). It also moves on after half of the remaining time, because an owner can
-answer pings without reaching a majority.
+answer pings without reaching a majority. An overloaded node waits longer, and does not move on from an owner that has
+failed a request near its deadline.
 
 While a majority of the owners is down, no owner can lag behind one. The request will then most likely fail, and its
 client needs time to try the other side of a network partition. The request therefore skips any owner whose round trips
@@ -17,6 +18,7 @@ from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.takeover import DEADLINE_SHARE, QUEUE_MS_MAX, TakeoverRule
 from zdynamo.core.ring.majorities import majority_of
 from zdynamo.protocol.cluster import NodeId
+from zdynamo.protocol.peer import Forwarded
 
 PATIENCE_MS_MIN = 1_000  # Otherwise requests near their deadlines would keep taking the term from a working proposer.
 RECHECK_MS_MIN = 5  # The pings are compared again after a quarter of the time waited, and at least this long.
@@ -46,6 +48,12 @@ class ProposerForwards(Forwards):
         self._watched.append(operation)
         self._timer.by(self._step.now_ms + RECHECK_MS_MIN)
         return super().begin(operation, candidates) + self.ping(operation.owners)
+
+    def on_response(self, node: NodeId, forwarded: Forwarded, operation: Forwarding) -> list[Effect]:
+        """Relay a response. After a failure, try no further owner if this node is too overloaded to finish in time."""
+        if operation.deadline_at_ms - self._step.now_ms <= self._congestion.overload_ms(self._step.now_ms):
+            operation.candidates = []
+        return super().on_response(node, forwarded, operation)
 
     def available_peers(self, owners: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the other owners that are connected and not suspected, in order."""
@@ -92,5 +100,7 @@ class ProposerForwards(Forwards):
         return effects
 
     def _patience_ms(self, operation: Forwarding, remaining_ms: int) -> int:
-        round_trip_ms = self._round_trips.longest_ms(operation.waiting)
+        round_trip_ms = self._round_trips.longest_ms(operation.waiting) + self._congestion.overload_ms(
+            self._step.now_ms
+        )
         return max(remaining_ms // 2, PATIENCE_MS_MIN + ROUND_TRIPS * round_trip_ms)
