@@ -85,7 +85,8 @@ class Congestion:
 
     def on_long_wait(self, waited_ms: int, now_ms: int) -> None:
         """Record a turn whose input has waited for at least `OVERLOADED_MS`."""
-        peak_ms = self.overload_ms(now_ms) / 2 * 0.5 ** ((now_ms - self._overloaded_at_ms) / PEAK_HALF_LIFE_MS)
+        half_lives = max(0, now_ms - self._overloaded_at_ms) / PEAK_HALF_LIFE_MS
+        peak_ms = self.overload_ms(now_ms) / 2 * 0.5**half_lives
         self._waited_ms = max(int(peak_ms), min(waited_ms, OVERLOAD_KEPT_MS))
         self._overloaded_at_ms = now_ms
         if waited_ms >= WRITE_WAIT_MS_MAX:
