@@ -14,7 +14,7 @@ from zdynamo.client.api.steps import BatchOrSteps, StepsTo
 from zdynamo.client.api.validation import Duration
 from zdynamo.client.base import BaseClient
 from zdynamo.client.engine.calls import Batch
-from zdynamo.client.engine.flow.control import MARGIN_MS_MAX
+from zdynamo.client.engine.flow.control import margin_ms
 from zdynamo.client.engine.flow.window import SERVED
 from zdynamo.client.engine.outcomes import NO_PROGRESS, NOT_STARTED, DriverEnded, NoNodeReached, NothingSent, Outcome
 from zdynamo.errors import BatchFailed, Refused, RequestError, ZdynamoError
@@ -62,7 +62,7 @@ class ManyKeys(Generic[K, T]):
         for keys, requests in map(self._prepare, self._parts()):
             due_ms = due_ms or now_ms() + deadline_ms
             left_ms = due_ms - now_ms()
-            if not end and left_ms <= min(MARGIN_MS_MAX, deadline_ms // 10):
+            if not end and left_ms <= margin_ms(deadline_ms):
                 end = NO_PROGRESS if follows_progress else NOT_STARTED
             if end:
                 self._record(keys, [end] * len(keys))

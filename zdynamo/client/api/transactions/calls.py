@@ -12,6 +12,7 @@ from zdynamo import errors
 from zdynamo.client.api.steps import StepsTo
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Batch, Call
+from zdynamo.client.engine.flow.control import margin_ms
 from zdynamo.client.engine.outcomes import Outcome, answer_of, fail, raw_outcome
 from zdynamo.protocol.client import (
     Absent,
@@ -36,8 +37,6 @@ from zdynamo.protocol.transactions import (
 )
 
 PASSES_MAX = 3  # Of an atomic read, before it holds its keys.
-# No call starts in the last tenth of the deadline, up to this long, because its outcome would probably be unknown.
-MARGIN_MS_MAX = 250
 NOT_FINALIZED = "transactions need feature level 7: upgrade all nodes to 0.14, and run zdynamo upgrade finalize"
 
 Key = tuple[str, bytes]  # A bucket, and a key in it.
@@ -132,7 +131,7 @@ class TransactionCalls:
 
     def _left_ms(self) -> int:
         left_ms = self._began_ms + self._deadline_ms - self._now_ms()
-        if left_ms <= min(MARGIN_MS_MAX, self._deadline_ms // 10):
+        if left_ms <= margin_ms(self._deadline_ms):
             raise errors.DeadlineExceeded(
                 f"the transaction did not finish within {self._deadline_ms} ms, and nothing was written: "
                 "retry it, or increase the deadline",
