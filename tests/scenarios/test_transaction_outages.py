@@ -40,10 +40,9 @@ class Bank:
 
     def with_record_on(self, keys, condition):
         """Return a transaction with an idempotency key, whose record has owners that meet a condition."""
-        buckets = self.simulation.nodes["a"].node.buckets
         for number in count():
             request = self.transaction(keys, idempotency_key=b"%d" % number)
-            partition = partition_of(RECORDS_BUCKET.encode(), idempotent_record_key(request, buckets), PARTITIONS)
+            partition = partition_of(RECORDS_BUCKET.encode(), idempotent_record_key(request), PARTITIONS)
             if condition(self.sim.ring().owners[partition]):
                 return request
 
@@ -128,35 +127,71 @@ def test_status_does_not_count_the_records_as_keys():
     assert [bank.client.node_status(name).statistics.store.keys for name in "abc"] == [2, 2, 2]
 
 
-def test_a_bucket_that_is_created_again_has_new_idempotency_keys():
-    bank = Bank()
-    send_request(bank.simulation, "a", bank.transaction(["x"], idempotency_key=b"i"))
-    bank.client.drop_bucket(BUCKET, force=True)
-    bank.client.create_bucket(BUCKET, consistency="linearizable")
-
-    assert not send_request(bank.simulation, "a", bank.transaction(["x"], idempotency_key=b"i")).is_replay
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("idempotency_key", [b"", b"i"])
-def test_a_retry_does_not_commit_again_after_another_bucket_was_created_again(idempotency_key, restarts):
-    bank = Bank()
-    bank.client.create_bucket("log", consistency="linearizable")
+def pay_without_response(bank, payment, **options):
+    """Commit a payment to `x` with the default bucket `log`. Return a function that lets its client get the outcome."""
     payer = bank.sim.client(deadline_ms=60_000).bucket("log")
     payer.get("warm")
-    payment = [Increment("x", bucket=BUCKET)] if idempotency_key else [Put("log/1", 1), Increment("x", bucket=BUCKET)]
     outcomes = []
 
     def pay():
         try:
-            outcomes.append((yield from transact(payer, payment, idempotency_key=idempotency_key or None)))
+            outcomes.append((yield from transact(payer, payment, **options)))
         except RequestError as error:
             outcomes.append(error)
+
+    def finish():
+        payer._virtual_driver.unreachable = set()
+        bank.sim.run_until(lambda: bool(outcomes))
+        return outcomes[0]
 
     payer._run_in_background(pay())
     payer._virtual_driver.unreachable = set("abc")
     bank.sim.run_until(lambda: bank.client.get("x").value == 1, 1_000)
+    return finish
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("changes", [["create"], ["drop"], ["drop", "create"]], ids="-".join)
+def test_retries_and_repetitions_commit_once_whatever_happens_to_the_bucket_of_the_idempotency_key(changes):
+    bank, payment = Bank(), [Increment("x", bucket=BUCKET)]
+    if "drop" in changes:
+        bank.client.create_bucket("log", consistency="linearizable")
+    finish = pay_without_response(bank, payment, idempotency_key="i")
+
+    if "drop" in changes:
+        bank.client.drop_bucket("log", force=True)
+    if "create" in changes:
+        bank.client.create_bucket("log", consistency="linearizable")
+    retried = finish()
+    repeated = bank.client.transact(payment, bucket="log", idempotency_key="i")
+
+    assert bank.client.get("x").value == 1
+    assert (retried, repeated.is_replay) == (repeated, True)
+
+
+def test_a_repetition_does_not_write_to_a_bucket_that_was_created_again():
+    db = Bank().client
+
+    def deposit(tx):
+        tx.put("x", (tx.get("x").value or 0) + 1)
+        return "paid"
+
+    db.run_transaction(deposit, idempotency_key="i")
+    db.drop_bucket(BUCKET, force=True)
+    db.create_bucket(BUCKET, consistency="linearizable")
+
+    assert (db.run_transaction(deposit, idempotency_key="i"), db.get("x").value) == ("paid", None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("idempotency_key", [None, "i"])
+def test_a_retry_does_not_commit_again_after_another_bucket_was_created_again(idempotency_key, restarts):
+    bank = Bank()
+    bank.client.create_bucket("log", consistency="linearizable")
+    payment = [Put("log/1", 1), Increment("x", bucket=BUCKET)]
+    finish = pay_without_response(bank, payment, idempotency_key=idempotency_key)
+
     partition = bank.sim.partition("log/1", bucket="log")
     bank.client.drop_bucket("log", force=True)
     bank.client.create_bucket("log", consistency="linearizable", grouped=True)
@@ -164,11 +199,10 @@ def test_a_retry_does_not_commit_again_after_another_bucket_was_created_again(id
     for name in "abc" if restarts else "":
         bank.sim.kill(name)
         bank.sim.start(name)
-    payer._virtual_driver.unreachable = set()
-    bank.sim.run_until(lambda: bool(outcomes))
+    outcome = finish()
 
     assert bank.client.get("x").value == 1
-    assert outcomes[0].may_be_applied
+    assert outcome.may_be_applied
 
 
 def test_during_an_outage_a_transaction_needs_only_the_partitions_of_its_keys():

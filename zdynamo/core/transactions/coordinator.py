@@ -296,14 +296,12 @@ class Coordinator(Service):
     def _bucket_refusal(self, transaction: Transaction, known_layout: int) -> ClientAnswer | None:
         """Return a refusal unless every bucket is linearizable, and has been active since that layout.
 
-        The record's key depends on the buckets, so a retry after a drop would miss the outcome of an earlier attempt.
+        A record can lie in the partition of the first key, so a retry after a drop could miss an earlier outcome.
         """
         request = transaction.request
         if request.attempt > 1 and 0 < known_layout < self._first_layout:
             return Refused(request.request, RESTARTED, retry=True)
         kinds = {name: self._buckets.kind_of(name) for name in dict.fromkeys([op.bucket for op in request.operations])}
-        if request.idempotency_key:
-            kinds.setdefault(request.bucket, "linearizable")  # As a scope, a bucket of any kind will do.
         for name, kind in kinds.items():
             step = KeyStep(request.request, "", 0, name, b"", Release(b""), known_layout)
             if refusal := bucket_refusal(step, kind, self._buckets):
@@ -317,7 +315,7 @@ class Coordinator(Service):
         count, grouped = placement.partitions, placement.grouped
         partitions = [partition_of(each.bucket.encode(), each.key, count, grouped) for each in request.operations]
         if request.idempotency_key:
-            transaction.record_key = records.idempotent_record_key(request, self._buckets)
+            transaction.record_key = records.idempotent_record_key(request)
         else:
             transaction.record_key = records.request_record_key(request, partitions[0], count)
         of_keys = {frozenset(owners) for owners in set(map(placement.readers.__getitem__, partitions))}

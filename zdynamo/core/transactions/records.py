@@ -4,10 +4,8 @@ from hashlib import blake2b
 
 from msgspec import Struct, msgpack
 
-from zdynamo.core.buckets.catalog import Buckets
 from zdynamo.core.linearizable.commands import REASONS, Status
 from zdynamo.protocol.client import IdempotencyKeyReused, Transact, Transacted, TransactionFailed
-from zdynamo.protocol.cluster import CREATORS
 from zdynamo.protocol.keyspace import RECORDS_BUCKET, key_in_partition
 from zdynamo.protocol.steps import Failure, TransactionRecord
 
@@ -27,11 +25,9 @@ class Outcome(Struct, array_like=True, frozen=True):
 _decode_outcome = msgpack.Decoder(Outcome).decode
 
 
-def idempotent_record_key(request: Transact, buckets: Buckets) -> bytes:
-    """Return the record key for an idempotency key. A bucket that is dropped and created again has new ones."""
-    entry = buckets.entries.get(request.bucket)
-    creator = entry.creator % CREATORS if entry and entry.consistency == "linearizable" else 0
-    return _digest((request.token_name, request.bucket, creator, request.idempotency_key))
+def idempotent_record_key(request: Transact) -> bytes:
+    """Return the record key for an idempotency key. It depends on no state, so that every repetition finds it."""
+    return _digest((request.token_name, request.bucket, request.idempotency_key))
 
 
 def request_record_key(request: Transact, partition: int, partitions: int) -> bytes:
