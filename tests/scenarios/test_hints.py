@@ -241,3 +241,22 @@ def test_a_put_replaces_the_previous_value_although_its_coordinator_has_handed_o
 
     assert (type(answer), prompt) == (Done, set(names))
     assert values(get(simulation, bridge, b"key")) == {b"new"}
+
+
+@pytest.mark.parametrize("split_ms", [0, 700, 3_000], ids=["unnoticed", "suspected", "down"])
+def test_hints_arrive_within_two_seconds_after_a_split_has_healed(split_ms: int) -> None:
+    simulation = five()
+    here, *far = owners(simulation, b"k")
+    for name in far:
+        simulation.network.isolate(name, {*FIVE} - {*far})
+    simulation.run(split_ms)
+    put(simulation, here, b"k", b"v")
+    simulation.run(50)
+    held = sum(hints(simulation).values())
+
+    simulation.network.heal()
+    simulation.run_until(lambda: simulation.all_see(FIVE), 20_000)
+    simulation.run(2_000)
+
+    assert (held, hints(simulation)) == (2, {})
+    assert [stored_values(simulation, name, b"k") for name in far] == [{b"v"}] * 2

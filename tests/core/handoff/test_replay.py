@@ -13,6 +13,7 @@ from zdynamo.core.recovery_causes import RecoveryCause
 from zdynamo.core.replica.hints import HintBacklog
 from zdynamo.core.replica.replica import BIRTH_BYTES
 from zdynamo.core.settings import NodeLimits
+from zdynamo.protocol.cluster import MemberState
 from zdynamo.protocol.keyspace import partition_of_storage_key
 from zdynamo.protocol.peer import ReplayHint, ReplicaRefused, ReplicaStored, StoreHint, StoreReplica
 from zdynamo.simulation.disk import SimulatedStore
@@ -35,7 +36,7 @@ def acknowledge(node: NodeOfFive, over: list[ReplayHint]) -> list[Effect]:
 
 def sent_again(node: NodeOfFive) -> list[ReplayHint]:
     """Wait for the next sweep, and return the hints that it replays."""
-    return [message for _ in range(4) for message in replayed_hints(node.advance(RETRY_MS))]
+    return next(filter(None, (replayed_hints(node.advance(RETRY_MS)) for _ in range(2))), [])
 
 
 def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
@@ -46,7 +47,7 @@ def test_a_hinted_record_is_sent_unchanged_to_its_owner() -> None:
     ((to, message),) = sent(effects, ReplayHint)
     assert (to, message) == (
         node.others[0],
-        ReplayHint(message.request, TIMEOUT_MS, 0, node.key, RECORD),  # type: ignore[attr-defined, union-attr]
+        ReplayHint(message.request, RETRY_MS, 0, node.key, RECORD),  # type: ignore[attr-defined, union-attr]
     )
 
 
@@ -64,7 +65,7 @@ def test_a_fallback_deletes_a_delivered_record() -> None:
 def test_a_new_backlog_does_not_inherit_the_age_of_a_delivered_one(timer_fires: bool) -> None:
     node = fallback_with_hints()
     replayed = replayed_hints(node.advance(0))
-    node.advance(RETRY_MS)
+    node.advance(PAUSE_MS)
     acknowledge(node, replayed)
     if timer_fires:
         node.advance(RETRY_MS)
@@ -106,7 +107,7 @@ def test_one_window_is_in_flight_at_a_time_in_key_order() -> None:
     keys = sorted([node.key, *node.more_keys(WINDOW + 9)])
 
     first = replayed_hints(node.advance(0))
-    none = replayed_hints(node.advance(RETRY_MS))
+    none = replayed_hints(node.advance(PAUSE_MS))
     acknowledge(node, first[:3])
     next_ = replayed_hints(node.advance(PAUSE_MS))
 
@@ -226,6 +227,40 @@ def test_a_hint_is_retried_after_a_timeout() -> None:
 
     assert len(late) == 1
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
+
+
+def test_a_silent_target_is_sent_a_hint_once_per_second() -> None:
+    node = fallback_with_hints()
+
+    sent_per_second = [sum(len(replayed_hints(node.advance(RETRY_MS // 10))) for _ in range(10)) for _ in range(5)]
+
+    assert sent_per_second == [1] * 5
+
+
+def test_a_window_of_large_records_has_longer_to_arrive() -> None:
+    node = fallback_with_hints(record=record(bytes(WINDOW_BYTES)))
+    first = replayed_hints(node.advance(0))
+
+    again = [hint for _ in range(TIMEOUT_MS // RETRY_MS - 1) for hint in replayed_hints(node.advance(RETRY_MS))]
+    acknowledge(node, first)
+
+    assert (again, node.hint_backlog) == ([], {})
+
+
+@pytest.mark.parametrize("state", ["suspect", "unreachable", "down"])
+def test_a_lost_window_is_sent_again_only_when_its_target_is_seen_alive(state: MemberState) -> None:
+    node = fallback_with_hints(record=record(bytes(WINDOW_BYTES)))
+    node.advance(0)
+    members = tuple(
+        replace(each, state=state) if each.record.id == node.others[0] else each for each in node.view.members
+    )
+
+    node.step(ViewChanged(replace(node.view, members=members)))
+    away = replayed_hints(node.advance(RETRY_MS))
+    node.mark_down()
+    back = replayed_hints(node.advance(0))
+
+    assert (away, len(back)) == ([], 1)
 
 
 def test_an_acknowledgement_after_the_timeout_is_ignored() -> None:

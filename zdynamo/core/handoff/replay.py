@@ -3,6 +3,8 @@
 Each target has a window of records in flight, sent in storage key order. A hint is removed when the target has durably
 stored the current local record. A fallback drops its copy with the last hint. If a target no longer owns the key or was
 removed, its hint is retargeted to the current owners.
+
+Only a target that is seen alive is sent hints, and its replay starts again each time that it returns.
 """
 
 from itertools import islice
@@ -33,6 +35,7 @@ class Replay(Struct):
     in_flight: int = 0
     bytes_in_flight: int = 0
     paused_until_ms: int = 0
+    began_ms: int = 0  # When the current scan began.
 
 
 class ReplayedHint(Operation):
@@ -68,7 +71,7 @@ class Handoff(Service):
         """Schedule a replay, since a target may be back. After a layout change, also recheck every hint's target."""
         if before is None or before.layout != placement.layout:
             self._retarget_cursor = "", b""
-        placement.drop_former_members(self._replays)
+        self._replays = {target: replay for target, replay in self._replays.items() if self._is_alive(target)}
         self._update_ages()
         self._timer.set(self._step.now_ms if self._hints.backlogs else NEVER)
 
@@ -87,7 +90,7 @@ class Handoff(Service):
         if self._retarget_cursor is not None:
             self._retarget_batch()
         for target in list(self._hints.backlogs):
-            if self._placement.is_down(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
+            if not self._is_alive(target) or target in self._peer_timeouts.lost or not self._has_handshake(target):
                 continue
             replay = self._replays.setdefault(target, Replay())
             if self._step.now_ms >= replay.paused_until_ms:
@@ -125,8 +128,10 @@ class Handoff(Service):
         return []
 
     def on_timeout(self, operation: ReplayedHint) -> list[Effect]:
-        """Treat a timeout as a failed delivery."""
-        return self.on_failure(operation.target, operation)
+        """Keep the hint, and continue the replay. The timeout has already spaced the attempts."""
+        self._finish(operation)
+        self._timer.by(self._step.now_ms)
+        return []
 
     def describe(self) -> tuple[HintsHeld, ...]:
         """Return the count, size and age of the hints for each target."""
@@ -135,6 +140,9 @@ class Handoff(Service):
             HintsHeld(target, hints.count, hints.bytes, self._step.now_ms - self._pending_since_ms[target])
             for target, hints in sorted(self._hints.backlogs.items())
         )
+
+    def _is_alive(self, target: NodeId) -> bool:
+        return not self._placement.is_down(target) and target not in self._placement.suspects
 
     def _update_ages(self) -> None:
         since_ms = self._pending_since_ms
@@ -175,8 +183,10 @@ class Handoff(Service):
         return True
 
     def _fill_window(self, target: NodeId, replay: Replay) -> list[Effect]:
-        """Send hints until the window is full. If hints remain after a complete scan, restart it after a pause."""
+        """Send hints until the window is full. A complete scan restarts, at most once in `RETRY_MS`."""
         effects: list[Effect] = []
+        if not replay.after:
+            replay.began_ms = self._step.now_ms
         window = WINDOW * self._round_trips.window([target])
         for scanned, key in enumerate(self._hints.keys(target, replay.after)):
             if replay.in_flight >= window or replay.bytes_in_flight >= WINDOW_BYTES:
@@ -195,11 +205,14 @@ class Handoff(Service):
                 self._hints.remove(target, key)
         if not replay.in_flight:
             replay.after = b""
-            replay.paused_until_ms = self._step.now_ms + RETRY_MS
+            replay.paused_until_ms = replay.began_ms + RETRY_MS
+            self._timer.by(max(replay.paused_until_ms, self._step.now_ms + SCAN_PAUSE_MS))
         return effects
 
     def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay) -> list[Effect]:
-        timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, TIMEOUT_MS)
+        """Send a hint. Its timeout grows with the bytes in flight, so that a few lost hints are soon sent again."""
+        fullness = min(1, (replay.bytes_in_flight + len(record)) / WINDOW_BYTES)
+        timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, max(RETRY_MS, int(fullness * TIMEOUT_MS)))
         due_ms = self._step.now_ms + timeout_ms
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
