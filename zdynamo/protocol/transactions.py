@@ -34,6 +34,7 @@ class KeyOperation(Struct, array_like=True, frozen=True, gc=False):
     maximum: int | None = None
     ttl_ms: int = -1
     expires_ms: int = 0
+    is_lock: bool = False
 
 
 @final

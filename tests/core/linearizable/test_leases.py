@@ -2,6 +2,7 @@
 
 import pytest
 from support.owners import KEY, Owners
+from support.steps import StepOwners
 
 from zdynamo.core.replica import leases
 from zdynamo.core.replica.leases import ROUNDING_MS, SAVE_MS
@@ -107,6 +108,16 @@ def test_a_step_forward_expires_other_keys_a_minute_late():
 def change(owners, operation="put", **fields):
     request = owners.mutate("a", operation, issued_ms=owners.now("a").wall_ms, **fields)
     assert type(owners.run(request, "abc")) is Mutated
+
+
+def test_a_redis_lock_that_a_transaction_creates_has_a_lease():
+    owners = StepOwners()
+    held = owners.hold(1, value=b"holder", ttl_ms=TTL_MS, is_lock=True)
+    owners.release(1, held.number)
+
+    owners.step_clocks(HOUR_MS)
+
+    assert_ends_after(owners, TTL_MS, "abc")
 
 
 @pytest.mark.parametrize("step_ms", [0, HOUR_MS])

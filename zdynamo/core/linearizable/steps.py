@@ -52,7 +52,7 @@ def assign_step(command: Command, message: KeyStep, default_ttl_ms: int, now_ms:
         command.mutate = Mutate(
             message.request, "", 0, "", b"", each.operation, step.issued_ms, each.version, each.value,
             each.content_type, each.by, ttl_ms, each.expires_ms, revision=each.revision, minimum=each.minimum,
-            maximum=each.maximum,
+            maximum=each.maximum, is_lock=each.is_lock,
         )  # fmt: skip
 
 
