@@ -40,6 +40,16 @@ def test_a_burst_uses_the_whole_capacity_without_delaying_other_clients(submit):
     assert cluster.longest_backlog_ms <= 100
 
 
+@pytest.mark.parametrize("cold_ms", [0, 30])
+def test_chunks_queue_only_briefly_ahead_of_other_clients(cold_ms):
+    cluster = Cluster(20_000)
+    cluster.busy_until_ms = cold_ms
+
+    assert cluster.successes(put_many(cluster, KEYS)) == 3_000
+    assert cluster.now_ms <= cold_ms + 155
+    assert cluster.longest_backlog_ms <= 50
+
+
 @slow
 @pytest.mark.parametrize("submit", [gather, put_many])
 def test_a_burst_that_needs_most_of_its_deadline_succeeds(submit):

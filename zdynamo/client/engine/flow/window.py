@@ -10,6 +10,8 @@ size is the throughput times the acceptable latency. The rules are:
 3. The window grows until its latency is twice that of a standard window, judged by the faster of two rounds.
 4. It shrinks if calls queue for a quarter of their time to spare, so that many clients meet their deadlines.
 5. A call that takes much longer than the others is waiting for a fault, and gives up its place.
+6. Chunks cost the client so little that their whole window queues at the nodes, ahead of other clients' calls. They
+   are batches already, so they exceed `CHUNKS_WINDOW` only as far as a long round trip or a slow disk requires.
 
 Chunks, large values and ranges count as several calls. The size of a range is estimated from recent pages, so after
 many small pages, one window of large pages can start together.
@@ -21,7 +23,7 @@ from typing import Any
 
 from msgspec import Struct
 
-from zdynamo.client.engine.calls import Call
+from zdynamo.client.engine.calls import Call, Chunk
 from zdynamo.client.engine.health import HealthMonitor
 from zdynamo.client.engine.outcomes import DeadlinePassed, Outcome
 from zdynamo.protocol.client import ConditionFailed, OutcomeUnknown, Overloaded, QuorumNotMet
@@ -29,6 +31,7 @@ from zdynamo.protocol.request_types import SUCCESS_RESPONSES
 
 WINDOW = 256  # The standard size for nearby nodes, which it keeps busy.
 WINDOW_MIN = 16
+CHUNKS_WINDOW = 768  # Three full chunks of writes. A smaller window divides them, and each part needs a commit.
 PRESUMED_CALLS_PER_MS = 25  # The throughput that a lightly loaded client presumes, because it cannot measure any.
 PRESUMED_WINDOW_MAX = 2_000  # The default of `limits.requests_max`.
 QUEUEING_SHARE = 1 / 4  # The part of its deadline for which a call may queue at the nodes.
@@ -105,7 +108,7 @@ class Window:
         self.load -= weight
         if totals.finished and (totals.finished >= totals.load or not self.load):
             self._round = Round(began_at_ms=now_ms)
-            self._resize(totals, totals.latency_ms(now_ms))
+            self._resize(totals, totals.latency_ms(now_ms), has_chunks=type(call) is Chunk)
 
     def release_stalled(self, now_ms: int) -> None:
         """Free the places of stalled calls. While no call is served, each release takes twice as long as the last."""
@@ -115,7 +118,7 @@ class Window:
             self.load -= call.weight
             self._patience_ms = stalled_ms
 
-    def _resize(self, totals: Round, latency_ms: float) -> None:
+    def _resize(self, totals: Round, latency_ms: float, *, has_chunks: bool) -> None:
         load = totals.load
         served = totals.finished - totals.unserved
         self.deadline_ms = totals.deadlines_ms / totals.finished
@@ -131,7 +134,12 @@ class Window:
             return
         self._standard_size = min(self._standard_size, presumed_size)
         calls_per_ms = load / latency_ms * served / totals.finished
-        by_queueing = max(self._standard_size, calls_per_ms * (2 * min(self._standard_ms, latency_ms) + BATCHING_MS))
+        doubled_ms = 2 * min(self._standard_ms, latency_ms)
+        if has_chunks:
+            acceptable_ms = max(BATCHING_MS, doubled_ms - BATCHING_MS)
+            by_queueing = max(CHUNKS_WINDOW, self._standard_size, calls_per_ms * acceptable_ms)
+        else:
+            by_queueing = max(self._standard_size, calls_per_ms * (doubled_ms + BATCHING_MS))
         if by_queueing > load:  # The round has not shown that a larger window would queue.
             by_queueing = max(by_queueing, self.size)
         unloaded_ms = min(self._unloaded_ms, latency_ms)
