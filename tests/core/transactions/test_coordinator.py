@@ -1,3 +1,5 @@
+from itertools import pairwise
+
 import pytest
 from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, responses, view
@@ -473,6 +475,58 @@ def test_a_locked_read_is_refused_as_soon_as_its_values_exceed_the_limit():
 
     assert "read at most 32768" in owners.response(request).reason
     assert owners.intents() == []
+
+
+def with_large_values(names="abc"):
+    """Return owners and 20 keys, whose values together have twice the limit on bytes in flight."""
+    owners, keys = Coordinators(names, in_flight_bytes_max=2**20), [b"%d" % each for each in range(20)]
+    for key in keys:
+        owners.run(owners.put("a", bytes(100_000), key), names)
+    return owners, keys
+
+
+@pytest.mark.parametrize(("names", "via"), [("abc", "a"), ("abc", "b"), ("a", "a")])
+def test_the_steps_of_many_large_values_take_turns(names, via):
+    owners, keys = with_large_values(names)
+    counters, step = owners.nodes["a"].counters, owners.step
+    proposals, bytes_in_flight = [counters["linearizable.proposals"]], []
+
+    def observe(name, event):
+        step(name, event)
+        proposals.append(counters["linearizable.proposals"])
+        bytes_in_flight.append(owners.nodes["a"]._pending.bytes_in_flight)
+
+    owners.step = observe
+    response = owners.transact([operation("append", key, value=b"!") for key in keys], via)
+
+    assert max(bytes_in_flight) < 2**20
+    assert max(later - earlier for earlier, later in pairwise(proposals)) <= 6
+    assert (type(response), owners.intents(keys)) == (Transacted, [])
+    assert owners.values(keys) == [bytes(100_000) + b"!"] * 20
+
+
+def test_small_keys_do_not_wait_behind_large_ones_whose_calls_fail_as_overloaded():
+    owners, keys = with_large_values()
+    appends = [owners.mutation("append", key, value=b"!") for key in keys[:4]]
+    for append in appends[:-1]:
+        owners.send("a", append)
+    owners.send("a", replace(appends[-1], deadline_ms=100))
+    owners.in_flight.clear()
+
+    assert type(owners.transact(puts(b"1"), via="a")) is Transacted
+    owners.advance(100, "a")
+    assert type(owners.response(appends[-1])) is Overloaded
+
+
+def test_the_values_of_locked_reads_count_towards_the_bytes_in_flight():
+    owners, keys = with_large_values()
+    owners.withheld = Release
+    reads = [owners.begin([operation("get", key) for key in keys[start : start + 2]]) for start in range(0, 12, 2)]
+
+    assert 1_000_000 <= owners.nodes["b"]._pending.bytes_in_flight < 2**20
+    owners.resume()
+    assert [type(owners.response(each)) for each in reads] == [Transacted] * 5 + [Overloaded]
+    assert (owners.nodes["b"]._pending.bytes_in_flight, owners.intents(keys)) == (0, [])
 
 
 def test_an_idempotency_key_has_no_outcome_in_a_cluster_without_linearizable_buckets():

@@ -89,6 +89,7 @@ class Proposal:
     reaping_round: int  # As of the start of the proposal, so that a delayed `Accept` cannot restore a reaped key.
     started_ms: int
     has_other_layout: bool  # A voter has refused because of its layout, which is a temporary condition.
+    window_bytes = 0  # Its part of the `ProposalWindow`.
     is_misplaced = False  # The bucket has been re-created with another grouping since `key` was derived.
 
     def __init__(self, term: Term, command: Command) -> None:

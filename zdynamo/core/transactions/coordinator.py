@@ -14,6 +14,7 @@ partition has no majority, no node can therefore release the keys. Three rules k
 """
 
 from collections.abc import Container
+from functools import partial
 from typing import Any
 
 from msgspec import Struct, msgpack
@@ -21,6 +22,7 @@ from msgspec.structs import replace
 
 from zdynamo.core.buckets.operations import bucket_refusal
 from zdynamo.core.component import Handlers
+from zdynamo.core.congestion import SMALL_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.coordinator.admission import Admission
 from zdynamo.core.events import Effect, Randomness, Reply
@@ -56,7 +58,7 @@ from zdynamo.protocol.steps import (
     TransactionRecord,
     TransactionStep,
 )
-from zdynamo.protocol.transactions import TRANSACTION_LEVEL, Transact
+from zdynamo.protocol.transactions import LOCKED_READ_BYTES_MAX, TRANSACTION_LEVEL, Transact
 
 PATIENCE_MS = 500  # How long others wait for a first attempt, plus 1 ms for every `KEYS_PER_MS` keys.
 KEYS_PER_MS = 2
@@ -78,6 +80,8 @@ class Transaction(Struct):
     needs_probe: bool = False
     attempt_id: bytes = b""
     layout: int = 0  # In which the attempt has begun.
+    value_bytes: int = 0  # Of the values that the attempt has read. They count as bytes in flight.
+    is_shed: bool = False  # Those values exceed a limit.
     committed: TransactionRecord | None = None  # Set if the attempt has intents to apply.
 
 
@@ -93,6 +97,7 @@ class Coordinator(Service):
         self._procedures = procedures
         self._resolver = resolver
         self._random = random
+        self._value_bytes_max = min(LOCKED_READ_BYTES_MAX, self._limits.in_flight_bytes_max // 2)  # Of a locked read.
         self._first_layout = 0  # This process knows of no drop that has ended before this layout.
 
     def handlers(self) -> Handlers:
@@ -141,6 +146,8 @@ class Coordinator(Service):
             transaction.layout = self._placement.layout
             began_ms = self._step.now_ms
             response = await (self._attempt(transaction) if request.operations else self._look_up(transaction))
+            self._pending.bytes_in_flight -= transaction.value_bytes
+            transaction.value_bytes = 0
             if response:
                 return response
             self._counters["transactions.restarts"] += 1
@@ -158,19 +165,30 @@ class Coordinator(Service):
         if transaction.needs_probe:
             probe = self._record_step(transaction, Release(transaction.attempt_id))  # It changes nothing.
             steps.append(replace(probe, deadline_ms=min(probe.deadline_ms, transaction.patience_ms)))
-        responses = await self._procedures.ask(steps, (Held, HoldFailed, StepDone))
+        responses = await self._procedures.ask(steps, partial(self._accepts, transaction))
         if errors := [each for each in responses if not isinstance(each, Held | HoldFailed | StepDone | None)]:
             self._abort(transaction)
             is_probe_late = transaction.needs_probe and type(responses[-1]) is OutcomeUnknown
             return None if is_probe_late else _not_committed(errors[0])
         held = responses[: len(request.operations)]
-        if refusal := self._bucket_refusal(transaction, transaction.layout) or self._size_refusal(request, held):
+        if refusal := self._bucket_refusal(transaction, transaction.layout) or self._size_refusal(transaction):
             self._abort(transaction)
             return refusal
         if HoldFailed in map(type, held):
             self._abort(transaction)
             return await self._fail(transaction, held)
         return await (self._verify if request.is_locked_read else self._commit)(transaction, held)
+
+    def _accepts(self, transaction: Transaction, response: object) -> bool:
+        """Count the value in the response to a Hold. Return False if the attempt cannot continue."""
+        if type(response) is not Held or type(response.value) is not Found:
+            return isinstance(response, Held | HoldFailed | StepDone)
+        size = value_bytes_in([response.value])
+        transaction.value_bytes += size
+        self._pending.bytes_in_flight += size
+        is_full = self._pending.bytes_in_flight > self._limits.in_flight_bytes_max
+        transaction.is_shed = transaction.value_bytes > self._value_bytes_max or (is_full and size > SMALL_BYTES)
+        return not transaction.is_shed
 
     async def _future_time_refusal(self, transaction: Transaction) -> ClientAnswer | None:
         """Refuse a time in the future before any Hold, because the attempt's receipt would be kept until then.
@@ -233,7 +251,8 @@ class Coordinator(Service):
         """Complete a locked read. If the Releases find the same intents, these all existed at one moment."""
         request = transaction.request
         if not request.reserves:
-            released = await self._procedures.ask(self._releases(transaction, self._left_ms(transaction)), (StepDone,))
+            releases = self._releases(transaction, self._left_ms(transaction))
+            released = await self._procedures.ask(releases, lambda each: type(each) is StepDone)
             if [getattr(each, "number", 0) for each in released] != [each.number for each in held]:
                 return None
         elif request.unreserved:
@@ -330,15 +349,13 @@ class Coordinator(Service):
                 return QuorumNotMet(request.request, majority_of(owners), len(reachable.intersection(owners)), reason)
         return None
 
-    def _size_refusal(self, request: Transact, held: list[Any]) -> Refused | None:
-        """Refuse a locked read whose values have exceeded the limit, and thereby ended the wait for its Holds."""
-        size = value_bytes_in([each.value for each in held if type(each) is Held and type(each.value) is Found])
-        bytes_max = self._procedures.value_bytes_max
-        if size <= bytes_max:
-            return None
-        return Refused.invalid(
-            request.request, f"the values have {size} bytes or more: read at most {bytes_max} at once"
-        )
+    def _size_refusal(self, transaction: Transaction) -> ClientAnswer | None:
+        """Refuse a locked read whose values have exceeded a limit, and thereby ended the wait for its Holds."""
+        request, size = transaction.request.request, transaction.value_bytes
+        if size <= self._value_bytes_max:
+            return self._admission.overloaded(request) if transaction.is_shed else None
+        reason = f"the values have {size} bytes or more: read at most {self._value_bytes_max} at once"
+        return Refused.invalid(request, reason)
 
     def _admit_values(self, client: bytes, response: Transacted) -> ClientAnswer:
         size = value_bytes_in(each for each in response.values if type(each) is Found)

@@ -4,7 +4,7 @@ As in a task (`tasks/task.py`), other events may run at every `await`. A procedu
 gets a response by its deadline.
 """
 
-from collections.abc import Coroutine, Generator, Sequence
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import coroutine
@@ -15,12 +15,11 @@ from msgspec import Struct
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.step_chunks import Receive, StepChunks
-from zdynamo.protocol.client import Found, value_bytes_in
 from zdynamo.protocol.peer import DataAnswer
-from zdynamo.protocol.steps import STEP_RESPONSES, Held, KeyStep
-from zdynamo.protocol.transactions import LOCKED_READ_BYTES_MAX
+from zdynamo.protocol.steps import STEP_RESPONSES, KeyStep
 
 Procedure = Coroutine["Round", None, None]
+Accepts = Callable[[DataAnswer], bool]  # Returns False for a response that ends the wait.
 
 
 class Round(Struct):
@@ -28,8 +27,7 @@ class Round(Struct):
 
     responses: list[Any]
     missing: int
-    expected: tuple[type, ...]  # Any other response ends the wait.
-    free_bytes: int  # For the values in the responses. Exceeding them also ends the wait.
+    accepts: Accepts
     procedure: Procedure | None = None  # Set once it is suspended.
 
 
@@ -41,7 +39,6 @@ class Procedures(Service):
         self._chunks = chunks
         self._continuations = context.continuations
         self.effects: list[Effect] = []  # Of the running procedure.
-        self.value_bytes_max = min(LOCKED_READ_BYTES_MAX, self._limits.in_flight_bytes_max // 2)  # Of one round.
 
     def run(self, procedure: Procedure) -> list[Effect]:
         """Run a procedure until it waits or ends, and return its effects."""
@@ -52,12 +49,9 @@ class Procedures(Service):
         self.effects = outer
         return effects
 
-    async def ask(self, steps: Sequence[KeyStep], expected: tuple[type, ...] = (object,)) -> list[Any]:
-        """Send steps once, and return their responses.
-
-        After an unexpected response, or one whose value exceeds `value_bytes_max` in total, the missing ones are None.
-        """
-        round = Round([None] * len(steps), len(steps), expected, self.value_bytes_max)
+    async def ask(self, steps: Sequence[KeyStep], accepts: Accepts = lambda _: True) -> list[Any]:
+        """Send steps once, and return their responses. After one that is not accepted, the missing ones are None."""
+        round = Round([None] * len(steps), len(steps), accepts)
         self.send(steps, partial(self._on_response, round))
         if round.missing:
             await _suspend(round)
@@ -71,9 +65,7 @@ class Procedures(Service):
         if not round.missing:
             return []
         round.responses[index] = response
-        if type(response) is Held and type(response.value) is Found:
-            round.free_bytes -= value_bytes_in([response.value])
-        round.missing = round.missing - 1 if isinstance(response, round.expected) and round.free_bytes >= 0 else 0
+        round.missing = round.missing - 1 if round.accepts(response) else 0
         if round.missing or round.procedure is None:
             return []
         if type(response) in STEP_RESPONSES:
