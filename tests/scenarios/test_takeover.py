@@ -128,6 +128,19 @@ def test_a_batch_that_a_non_owner_forwards_explains_a_delay():
     assert claims_after_a_long_turn(cluster) == 0
 
 
+def test_jitter_on_all_links_causes_no_claim():
+    cluster = Cluster()
+    cluster.simulation.network.delay_ms = (1, 60)
+    for _ in range(5):  # The pings measure the jitter.
+        cluster.hedge()
+    before = cluster.claims
+
+    for _ in range(20):
+        cluster.hedge()
+
+    assert cluster.claims == before
+
+
 def test_a_small_batch_explains_no_long_delay():
     cluster = Cluster()
     cluster.load_all_owners(count=17)

@@ -15,8 +15,8 @@ from zdynamo.testkit import simulate
 BUCKET = "bank"
 
 
-def new_bank():
-    sim = simulate(nodes=3, partitions=8, membership={"heartbeat_ms": 500, "ping_ms": 1_000})
+def new_bank(nodes=3):
+    sim = simulate(nodes=nodes, partitions=8, membership={"heartbeat_ms": 500, "ping_ms": 1_000})
     sim.client().create_bucket(BUCKET, consistency="linearizable")
     return sim
 
@@ -84,12 +84,13 @@ def test_a_function_that_is_slower_than_a_first_reservation_does_not_starve():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pay", [pay_with_transact, pay_with_function])
-def test_atomic_reads_of_busy_keys_finish_on_a_slow_network(pay):
-    sim, random = new_bank(), Random(0)
+@pytest.mark.parametrize(("nodes", "delay_ms"), [(3, (30, 35)), (5, (1, 60))], ids=["steady", "jitter"])
+def test_atomic_reads_of_busy_keys_finish_on_a_slow_network(pay, nodes, delay_ms):
+    sim, random = new_bank(nodes), Random(0)
     accounts = [f"account{number}" for number in range(8)]
     db = sim.client().bucket(BUCKET)
     db.put_many(dict.fromkeys(accounts, 0))
-    sim.disturb(delay_ms=(30, 35))
+    sim.disturb(delay_ms=delay_ms)
     payments = keep_paying(sim, 6, pay, lambda _: random.sample(accounts, 2))
 
     totals = [sum(each.value for each in db.get_many(accounts, atomic=True).values()) for _ in range(6)]

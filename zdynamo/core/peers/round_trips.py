@@ -4,9 +4,11 @@ The round trip is the minimum of the last three pings, which filters out queuein
 repeated immediately, so a peer that has become slow is recognized within three round trips.
 
 A peer's *delay* is the part of a ping above the lowest round trip to its zone. A peer *lags* if its delay is far above
-that of other peers, so a delay that all peers share, as under overload, makes none lag.
+that of other peers, so a delay that all peers share, as under overload, makes none lag. Nor does *jitter*:
+where delays vary, one fast ping of another peer proves little, so its recent slow ones count too.
 """
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
@@ -20,6 +22,8 @@ from zdynamo.protocol.peer import Ping
 from zdynamo.protocol.statistics import RoundTrip
 
 SAMPLES = 3
+JITTER_SAMPLES = 32  # The jitter of a peer is measured by at most this many pings,
+JITTER_KEPT_MS = 2_000  # which are at most this old.
 PROBE_MS = 10  # A peer is probed no sooner than this after its last pong.
 WINDOW_STEP_MS = 5  # Background copying keeps one more page in flight for each this much round trip.
 WINDOW_MAX = 16
@@ -45,6 +49,7 @@ class RoundTrips(Component):
         self.far_ms: dict[NodeId, int] = {}  # The round trips above `NEAR_MS`, of peers that are not down.
         self._slow_ms = slow_ms
         self._samples_ms: dict[NodeId, tuple[int, ...]] = {}
+        self._recent_pings: dict[NodeId, deque[PingTime]] = {}
         self._measured_at_ms: dict[NodeId, int] = {}
         self._probed_at_ms: dict[NodeId, tuple[int, int]] = {}  # The first and the last of the unanswered probes.
         self._distance_ms: dict[NodeId, int] = {}  # The lowest round trip since a peer was down. Load has no effect.
@@ -59,6 +64,7 @@ class RoundTrips(Component):
         self._probed_at_ms.pop(peer, None)
         self._measured_at_ms[peer], sample_ms = now_ms, now_ms - sent_at_ms
         samples_ms = self._samples_ms[peer] = (*self._samples_ms.get(peer, ()), sample_ms)[-SAMPLES:]
+        self._recent_pings.setdefault(peer, deque(maxlen=JITTER_SAMPLES)).append(PingTime(sample_ms, sent_at_ms))
         self._distance_ms[peer] = min(sample_ms, self._distance_ms.get(peer, sample_ms))
         zone = self._placement.members[peer].record.zone
         self._lowest_ms[zone] = min(sample_ms, self._lowest_ms.get(zone, sample_ms))
@@ -97,7 +103,7 @@ class RoundTrips(Component):
         if excess_ms <= 0:
             return 0
         recent = [other for other in others if other != peer and self._last_ping(other).sent_at_ms >= ping.sent_at_ms]
-        delays_ms = sorted(self.delay_ms(other) for other in recent)
+        delays_ms = sorted(max(self.delay_ms(other), self._jitter_ms(other)) for other in recent)
         return max(0, excess_ms - 2 * delays_ms[needed - 1]) if 0 < needed <= len(delays_ms) else 0
 
     def is_delayed(self, peer: NodeId) -> bool:
@@ -114,6 +120,14 @@ class RoundTrips(Component):
     def usual_ms(self, peer: NodeId) -> int:
         """Return the lowest round trip to any node of the peer's zone."""
         return self._lowest_ms.get(self._zones.get(peer, ""), 0)
+
+    def _jitter_ms(self, peer: NodeId) -> int:
+        """Return the second longest of a peer's recent delays, because the longest may be a single pause."""
+        since_ms = self._step.now_ms - JITTER_KEPT_MS
+        durations_ms = sorted(
+            ping.duration_ms for ping in self._recent_pings.get(peer, ()) if ping.sent_at_ms >= since_ms
+        )
+        return min(self._slow_ms, durations_ms[-2] - self.usual_ms(peer)) if len(durations_ms) > 1 else 0
 
     def _last_ping(self, peer: NodeId) -> PingTime:
         """Return the last ping that the peer has answered."""
@@ -135,7 +149,7 @@ class RoundTrips(Component):
             if peer not in placement.members or placement.is_down(peer):
                 self._distance_ms.pop(peer, None)
             if peer not in placement.members:
-                del self._samples_ms[peer], self._measured_at_ms[peer]
+                del self._samples_ms[peer], self._measured_at_ms[peer], self._recent_pings[peer]
         for zone in self._lowest_ms.keys() - placement.zones.values():
             del self._lowest_ms[zone]
 
