@@ -65,6 +65,20 @@ def test_sixteen_clients_that_pay_one_account_take_turns(pay):
 
 
 @pytest.mark.slow
+def test_a_function_that_keeps_paying_a_busy_account_needs_one_reservation_and_one_commit():
+    sim = new_bank()
+    payments = keep_paying(sim, 8, pay_with_function, lambda number: (f"account{number}", "shop"))
+
+    def attempts_until(total):
+        sim.run_until(lambda: payments.total() >= total, 5_000)
+        return sum(each.node.counters["transactions.attempts"] for each in sim.simulation.nodes.values())
+
+    settled = attempts_until(24)
+
+    assert attempts_until(48) - settled == 2 * 24
+
+
+@pytest.mark.slow
 def test_a_function_that_is_slower_than_a_first_reservation_does_not_starve():
     sim = new_bank()
     db = sim.client().bucket(BUCKET)

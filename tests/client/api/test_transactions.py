@@ -8,13 +8,16 @@ from random import Random
 import pytest
 
 from zdynamo import Append, Check, Delete, Expire, Increment, Put, errors
+from zdynamo.client.api.steps import Pause
+from zdynamo.client.api.transactions.busy_keys import BUSY_KEYS_MAX, BUSY_MS, BusyKeys
 from zdynamo.client.api.transactions.calls import is_unchanged
-from zdynamo.client.api.transactions.methods import calls_of, transact
+from zdynamo.client.api.transactions.methods import calls_of, runs_of, transact
 from zdynamo.client.engine.calls import Call
 from zdynamo.client.engine.outcomes import raw_outcome
 from zdynamo.client.values import value_of
 from zdynamo.protocol.client import Absent, DescribeCluster
 from zdynamo.protocol.levels import OLDEST
+from zdynamo.protocol.transactions import KeyOperation
 from zdynamo.simulation.simulator import Simulation
 from zdynamo.testkit.virtual_client import VirtualClient
 
@@ -293,6 +296,81 @@ def test_no_reservation_outlasts_its_call(zdynamo_simulation, db, other, ending)
 
     assert (next(runs), balances(other)) == (2, [10, 0])
     assert zdynamo_simulation.time_ms - began_ms < 500
+
+
+def wait_in_second_run(db, other, *, writes=True):
+    """Run a function whose second run has to wait for `bob`."""
+    runs, calls, bob = count(), calls_of(other, None, None), ("bank", b"bob")
+
+    def release(ticket):
+        yield Pause(50)
+        yield from calls.send([KeyOperation(*bob, "check")], ticket=ticket)
+
+    def change(tx):
+        if next(runs) == 0:
+            tx.put("alice", tx.get("alice").value)
+            other.put("alice", 10)
+            return
+        other._run_in_background(release(other._run(calls.read_locked([bob], reserves=True, age_ms=100)).ticket))
+        tx.put("bob" if writes else "alice", tx.get("bob").value)
+
+    db.run_transaction(change)
+
+
+def delays_other_writes(db, other):
+    """Return True if a function reserves `bob` in its first run."""
+    delays = []
+
+    def change(tx):
+        tx.put("bob", tx.get_many(["alice", "bob"])["bob"].value)
+        if not delays:
+            deposit = other.submit_increment("bob")
+            db._sleep(50)
+            delays.append(not deposit.done())
+
+    db.run_transaction(change)
+    return delays[0]
+
+
+def test_a_first_run_reserves_a_key_until_it_no_longer_has_to_wait_for_it(db, other):
+    wait_in_second_run(db, other)
+
+    assert [delays_other_writes(db, other) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.parametrize(("writes", "after_ms"), [(False, 0), (True, BUSY_MS)])
+def test_a_first_run_reserves_no_key_that_was_only_read_or_was_busy_long_ago(db, other, writes, after_ms):
+    wait_in_second_run(db, other, writes=writes)
+    db._sleep(after_ms)
+
+    assert not delays_other_writes(db, other)
+
+
+@pytest.mark.parametrize("names", [(b"alice", b"bob"), (b"bob", b"alice"), (b"bob", b"bob")])
+def test_concurrent_reads_leave_no_reservation_with_another_ticket(zdynamo_simulation, db, other, names):
+    wait_in_second_run(db, other)
+    began_ms, runs, states = db._now_ms(), runs_of(db, None, None, None, None), []
+    run = db._run(runs.begin())
+
+    def read(name):
+        states.append((yield from run.read([("bank", name)])))
+
+    for name in names:
+        db._run_in_background(read(name))
+    zdynamo_simulation.run_until(lambda: len(states) == 2)
+    db._run(runs.commit(None))
+
+    assert (runs.has_result, bool(run.ticket), balances(other)) == (True, names[0] == b"bob", [10, 0])
+    assert db._now_ms() - began_ms < PROMPT_MS
+
+
+def test_the_oldest_busy_key_is_forgotten():
+    busy, keys = BusyKeys(), range(BUSY_KEYS_MAX + 1)
+
+    for key in keys:
+        busy.record(key, 0, is_busy=True)
+
+    assert busy.among(keys, 0) == set(keys[1:])
 
 
 @pytest.mark.parametrize("method", ["submit_get", "submit_increment"])

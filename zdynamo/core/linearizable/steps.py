@@ -119,6 +119,8 @@ class StepExecutor(Service):
             register.sweep_at_ms = due_ms + SWEEP_DELAY_MS
         is_get = hold.operation.operation == "get"
         value = self._executor.read(register, command.key, command.request) if is_get else None
+        if value and command.has_waited:  # The client learns that the key is busy.
+            value = replace(value, has_waited=True)
         return Held(command.request, intent.number, (intent.change or register).version, intent.result, value)
 
     def _evaluate(

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
 
 from zdynamo import errors
-from zdynamo.client.api.steps import StepsTo
+from zdynamo.client.api.steps import Pause, StepsTo
 from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.engine.calls import Batch, Call
 from zdynamo.client.engine.flow.control import margin_ms
@@ -58,7 +58,7 @@ class TransactionCalls:
         """Start the deadline. `bucket` is the scope of idempotency keys, and `token` that of a gateway's caller."""
         self._bucket = bucket
         self._deadline_ms = deadline_ms
-        self._now_ms = now_ms
+        self.now_ms = now_ms
         self._began_ms = now_ms()
         self._known_topology = known_topology
         self._token = token
@@ -105,18 +105,21 @@ class TransactionCalls:
             earlier, states = states, (yield from self.get(keys))
             if all(map(is_unchanged, earlier, states)):
                 return states
-        return (yield from self.read_locked(keys))
+        return list((yield from self.read_locked(keys)).values)
 
-    def read_locked(self, keys: Sequence[Key], **fields: Any) -> StepsTo[list[State]]:
-        """Return the states of keys that a node holds meanwhile. `fields` are those of `Transact`."""
+    def read_locked(self, keys: Sequence[Key], **fields: Any) -> StepsTo[Transacted]:
+        """Read keys that a node holds meanwhile. `fields` are those of `send`."""
         if (size := sum(self._sizes.get(key, 0) for key in keys)) > LOCKED_READ_BYTES_MAX:  # A Hold rewrites its value.
             raise errors.InvalidArgument(
                 f"the keys keep changing, and their values have {size} bytes: "
                 f"read at most {LOCKED_READ_BYTES_MAX} at once"
             )
         gets = [KeyOperation(*key, "get") for key in keys]
-        response = yield from self.send(gets, skips_queue=True, age_ms=self._now_ms() - self._began_ms, **fields)
-        return list(answer_of(response, Transacted).values)
+        fields = {"skips_queue": True, "age_ms": self.now_ms() - self._began_ms, **fields}
+        return answer_of((yield from self.send(gets, **fields)), Transacted)
+
+    def pause(self, for_ms: int) -> Pause:
+        return Pause(min(for_ms, self._left_ms()))
 
     def _require_level(self) -> StepsTo[None]:
         """Refuse a cluster without transactions. A node of the previous release could not even decode the request."""
@@ -130,7 +133,7 @@ class TransactionCalls:
         return Call(request, read=raw_outcome, deadline_ms=self._left_ms(), **options)
 
     def _left_ms(self) -> int:
-        left_ms = self._began_ms + self._deadline_ms - self._now_ms()
+        left_ms = self._began_ms + self._deadline_ms - self.now_ms()
         if left_ms <= margin_ms(self._deadline_ms):
             raise errors.DeadlineExceeded(
                 f"the transaction did not finish within {self._deadline_ms} ms, and nothing was written: "

@@ -102,7 +102,8 @@ def runs_of(
     deadline_ms: Duration | None,
 ) -> Runs:
     """Validate the arguments of `run_transaction`, and start its deadline."""
-    return Runs(calls_of(client, bucket, deadline_ms), *_check_idempotency(idempotency_key, retention_ms))
+    calls = calls_of(client, bucket, deadline_ms)
+    return Runs(calls, *_check_idempotency(idempotency_key, retention_ms), client._busy_keys)
 
 
 def get_atomically(
