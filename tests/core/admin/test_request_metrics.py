@@ -152,4 +152,4 @@ def test_each_executed_key_of_a_chunk_counts_as_a_request():
 
     assert request_counts(served, "get").outcomes == {"found": 2, "quorum_not_met": 1}
     assert (request_counts(served, "delete").outcomes, served.siblings) == ({"overloaded": 1}, 2)
-    assert [(each.kind, each.key) for each in served.slow] == [("get", b"k"), ("delete", b"k")]
+    assert [(each.kind, each.key) for each in served.slow_requests(2, 0)] == [("get_many", b"k"), ("delete_many", b"k")]

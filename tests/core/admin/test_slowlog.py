@@ -1,9 +1,12 @@
 """The slow log, driven as the process thread drives it."""
 
 import pytest
+from msgspec.structs import replace
 from support.nodes import WALL_MS, LoneNode, get, put, request_id, responses, sent, view
 
-from zdynamo.core.admin.request_metrics import SLOW_KEY_BYTES_MAX, SLOW_MS
+from zdynamo.client.api.convergent import make_counter_add
+from zdynamo.client.api.linearizable import make_compare_and_set, make_increment
+from zdynamo.core.admin.request_metrics import SLOW_KEY_BYTES_MAX, SLOW_MS, SLOWEST_KEPT_MS
 from zdynamo.core.admin.slowlog import SAMPLE_MS
 from zdynamo.core.events import ViewChanged
 from zdynamo.protocol.client import (
@@ -150,6 +153,43 @@ def test_a_stall_outlasts_a_flood_of_slow_requests_and_of_other_stalls(node):
         (("disk",), b""),
         (("disk",), b"%d" % SLOW_ENTRIES_MAX),
     ]
+
+
+def test_the_slowest_request_outlasts_any_number_of_faster_ones_for_an_hour(node):
+    def serve(key, duration_ms):
+        node.arrive(get(1, key))
+        node.monotonic_ms += duration_ms
+        node.respond(Absent(request_id(1), b""))
+
+    serve(b"slowest", 900)
+    for number in range(5 * SLOW_ENTRIES_MAX):
+        serve(b"%d" % number, SLOW_MS)
+    shown, kept = [each.key for each in node.entries(limit=3)], node.entries()
+    node.monotonic_ms += SLOWEST_KEPT_MS
+
+    assert shown == [b"slowest", b"%d" % (number - 1), b"%d" % number]
+    assert (len(kept), kept[0].key) == (SLOW_ENTRIES_MAX, b"slowest")
+    assert b"slowest" not in [each.key for each in node.entries(limit=3)]
+
+
+@pytest.mark.parametrize(
+    ("message", "method"),
+    [
+        (make_increment("k", "b", by=1), "increment"),
+        (make_increment("k", "b", by=1, minimum=0), "increment"),
+        (make_compare_and_set("k", ("", b""), "b", version=0), "compare_and_set"),
+        (replace(make_compare_and_set("k", ("", b""), "b", version=0), is_lease=True), "lock"),
+        (make_counter_add("k", "b", amount=1), "counter_add"),
+        (ListKeys(request_id(1), "", 1_000, "b", 0), "keys"),
+    ],
+)
+def test_an_entry_names_the_method_that_was_called(node, message, method):
+    node.arrive(message)
+    node.wait(SLOW_MS)
+
+    node.respond(Refused(message.request, "no"))
+
+    assert [each.kind for each in node.entries()] == [method]
 
 
 def test_neither_a_fast_request_nor_a_watch_is_slow(node):

@@ -4,6 +4,7 @@ import threading
 import time
 from collections import Counter
 from contextlib import closing, contextmanager
+from itertools import count
 from random import Random
 
 import pytest
@@ -124,12 +125,14 @@ def slow_node():
         clients.bind("inproc://clients")
         sources = [channels.source(name) for name in ("drained", "outbox", "news")]
         process = Processor(node, channels, clients=clients, flush_interval_ms=1000, log=Log("a"), clock=node)
+        node.slowlog.sample_due_ms = node.time_ms
         client = external_socket(context, zmq.DEALER)
         client.connect("inproc://clients")
+        numbers = count()
 
         def send(frames, deadline_ms, keys=1):
-            header = bytes(16), "", deadline_ms, "default"
             for _ in range(frames):
+                header = next(numbers).to_bytes(16), "", deadline_ms, "default"
                 client.send(codec.encode([Get(*header, b"key") if keys == 1 else GetKeys(*header, (b"key",) * keys)]))
 
         yield node, process, send
@@ -293,8 +296,52 @@ def test_the_duration_of_a_request_includes_all_turns_that_it_was_queued_for(mon
             socket.close(0)
         channels.close()
 
-    last = node.request_statistics.slow[-1]
+    last = node.request_statistics.slow_requests(1, 0)[0]
     assert (last.key, last.duration_ms >= 600) == (b"third", True)
+
+
+def slow_durations_ms(node):
+    return [each.duration_ms for each in node.request_statistics.slow_requests(128, node.time_ms)]
+
+
+@pytest.mark.parametrize("paused_ms", [400, 1_500])
+@pytest.mark.parametrize("is_serving", [False, True], ids=["between turns", "during a turn"])
+def test_a_pause_counts_only_for_the_request_that_waited_through_it(paused_ms, is_serving):
+    with slow_node() as (node, process, send):
+        node.time_ms += paused_ms * (not is_serving)
+        for step_ms in (paused_ms * is_serving, *[1] * 20):
+            send(1, 60_000)
+            node.request_ms = step_ms
+            process.run_once()
+
+    assert slow_durations_ms(node) == [paused_ms]
+
+
+@pytest.mark.parametrize(("delay_ms", "expected"), [(10, [1_510]), (90, [])])
+def test_a_pause_counts_for_a_request_that_is_delivered_promptly_after_it(delay_ms, expected):
+    with slow_node() as (node, process, send):
+        node.time_ms += 1_500
+        process.run_once()
+        node.time_ms += delay_ms
+        send(1, 60_000)
+        process.run_once()
+
+    assert slow_durations_ms(node) == expected
+
+
+def test_a_pause_counts_for_its_whole_backlog_but_not_for_requests_that_join_that_later():
+    with slow_node() as (node, process, send):
+        send(2 * REQUESTS_MAX, 60_000)
+        node.time_ms += 1_500
+        process.run_once()
+        node.time_ms += 60
+        send(3, 60_000, keys=2)
+        for _ in range(2 * REQUESTS_MAX // REQUESTS_MIN):
+            process.run_once()
+
+    assert node.requests_by_turn.total() == 2 * REQUESTS_MAX + 3
+    slow = node.request_statistics.slow_requests(128, node.time_ms)
+    assert (len(slow), {(each.kind, each.duration_ms >= 1_500) for each in slow}) == (128, {("get", True)})
 
 
 def test_a_turn_starts_its_fsync_whose_end_wakes_the_next_turn(tmp_path):

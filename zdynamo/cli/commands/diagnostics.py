@@ -19,7 +19,7 @@ LimitOption = Annotated[
     int,
     typer.Option(
         "--limit", min=1, max=SLOW_ENTRIES_MAX, metavar="N",
-        help="Show this many requests of each node, and as many of its stalls with each cause.",
+        help="Show this many of each node's slowest and latest requests, and as many stalls with each cause.",
     ),
 ]  # fmt: skip
 
@@ -30,7 +30,7 @@ def slowlog(
     timeout_ms: TimeoutOption = TIMEOUT_MS,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the latest slow requests and stalls, with their causes.
+    """Show recent slow requests and stalls, with their causes.
 
     Each node remembers the requests and stalls that took at least 100 ms. WAITED FOR is the node's disk, a peer, a
     transaction that held a key, or the node itself, which was paused or busy. BUCKET and KEY are shown only if your

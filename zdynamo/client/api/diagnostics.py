@@ -69,10 +69,11 @@ class Setting(Struct, frozen=True):
 def slowlog(
     self: BaseClient, *, limit: int = DEFAULT_LIMIT, deadline_ms: Duration | None = None
 ) -> StepsTo[Report[SlowEntry]]:
-    """Fetch the latest slow requests and stalls of every node.
+    """Fetch the slow requests and stalls of every node.
 
     Args:
-        limit: The number of requests, and of stalls with each cause, to fetch from each node. At most 128.
+        limit: The number of requests, and of stalls with each cause, to fetch from each node. At most 128. Half
+            of the requests are the slowest of the last hour, and the others are the latest.
         deadline_ms: The time limit for each response of a node. Defaults to the client's.
 
     Returns:

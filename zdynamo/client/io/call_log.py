@@ -8,7 +8,7 @@ from zdynamo.client.engine.calls import Attempt
 from zdynamo.client.engine.events import Report
 from zdynamo.common.system.addresses import endpoint
 from zdynamo.protocol.client import Topology
-from zdynamo.protocol.request_types import OUTCOME_NAMES, REQUEST_TYPES
+from zdynamo.protocol.request_types import OUTCOME_NAMES, method_of
 
 LOGGER = logging.getLogger("zdynamo.calls")
 INTERVAL_MS = 10_000  # In each, a process logs one slow and one failed call for each node, and counts the others.
@@ -49,7 +49,7 @@ class CallLog:
         names = {endpoint(member.record.addresses.client): member.record.name for member in members}
         return {
             "problem": "failed" if report.has_failed else "slow",
-            "operation": REQUEST_TYPES[type(call.request)].name,
+            "operation": method_of(call.request),
             "bucket": call.request.bucket,  # type: ignore[union-attr]
             "outcome": report.outcome,
             "duration_ms": report.duration_ms,

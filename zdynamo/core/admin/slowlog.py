@@ -1,4 +1,4 @@
-"""The node's latest slow requests and stalls, for `zdynamo slowlog`.
+"""The node's slow requests and stalls, for `zdynamo slowlog`.
 
 To keep fast requests cheap, nothing follows a request through the node. Instead, the driver calls `sample` at the start
 of a turn, before the input that may end a wait is processed. A sample adds to the total time that the node has waited
@@ -80,7 +80,7 @@ class SlowLog(Service):
         for cause, stalls in self._stalls.items():
             for began_ms, ended_ms in list(stalls)[-request.limit :]:
                 yield SlowEntry(epoch_ms + began_ms, ended_ms - began_ms, node, (self._describe(cause),), "stall")
-        for slow in list(self._requests.slow)[-request.limit :]:
+        for slow in self._requests.slow_requests(min(request.limit, SLOW_ENTRIES_MAX), self._step.now_ms):
             names = (slow.bucket, slow.key) if request.only is None or slow.bucket in request.only else ()
             causes = tuple(map(self._describe, _causes_of(slow)))
             yield SlowEntry(epoch_ms + slow.began_ms, slow.duration_ms, node, causes, slow.kind, slow.outcome, *names)

@@ -168,7 +168,7 @@ class Traffic(Service):
     def on_requests(
         self, requests: Iterable[ClientRequest], address: str, token_name: Callable[[bytes], str], began_us: int
     ) -> None:
-        """Count the requests that arrived from an IP address, no earlier than `began_us`."""
+        """Count the requests that arrived from an IP address at `began_us`."""
         for request in chain.from_iterable(map(_requests_in, requests)):
             if isinstance(request, Counted):
                 client_id = request.request[:CLIENT_BYTES].hex()

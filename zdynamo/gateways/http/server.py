@@ -74,7 +74,7 @@ class Server(GatewayServer[Connection]):
         return Connection(self.state, self._app, self.connections, self.tasks, self._connections_max)
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
-        return [self.state.stalls.watch()]
+        return [self.state.stalls.watch(self.state.log)]
 
     def _close_slow(self) -> None:
         now = asyncio.get_running_loop().time()

@@ -47,7 +47,11 @@ class Server(GatewayServer[Connection]):
 
     def _watchers(self) -> Iterable[Coroutine[Any, Any, None]]:
         gateway = self.gateway
-        return [gateway.stalls.watch(), gateway.isolation.watch(), gateway.sentinel.watch(uses_tls=self._uses_tls)]
+        return [
+            gateway.stalls.watch(gateway.log),
+            gateway.isolation.watch(),
+            gateway.sentinel.watch(uses_tls=self._uses_tls),
+        ]
 
     def _on_switch(self, old_address: str, new_address: str) -> None:
         events = switch_events(self.gateway.settings.sentinel_name, old_address, new_address)

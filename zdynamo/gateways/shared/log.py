@@ -2,21 +2,19 @@
 
 import traceback
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from zdynamo.config.options import LogSettings
-
-if TYPE_CHECKING:
-    from zdynamo.server.log import Log
+from zdynamo.server.log import Log, configure
 
 
 class ProcessLog:
-    """A logger that imports its library at the first event, which saves memory in gateways that never log."""
+    """The logger of a gateway's event loop."""
 
     def __init__(self, served_by: str, settings: LogSettings | None = None) -> None:
         """Create the log. Without `settings`, the logging configuration of the process is left as it is."""
         self._served_by = served_by
-        self._settings = settings
+        if settings is not None:
+            configure(settings)
 
     def note(self, level: str, name: str, fields: dict[str, object]) -> None:
         """Log an event. Frequent repeats are counted instead of logged."""
@@ -32,9 +30,6 @@ class ProcessLog:
         self.note("warning", "gateway.slow_or_failed_call", fields)
 
     @cached_property
-    def _log(self) -> "Log":
-        from zdynamo.server.log import Log, configure
-
-        if self._settings is not None:
-            configure(self._settings)
+    def _log(self) -> Log:
+        """The logger. It is created at the first event, because a parent process may configure logging later."""
         return Log(self._served_by)

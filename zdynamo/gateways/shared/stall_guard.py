@@ -5,8 +5,9 @@ from collections.abc import Callable
 
 from zdynamo.common.system import monotonic
 from zdynamo.common.system.backlog import Backlog
+from zdynamo.gateways.shared.log import ProcessLog
 
-SAMPLE_INTERVAL_S = 0.25
+SAMPLE_INTERVAL_MS = 250  # A sample that is late by a whole interval is logged as a stall.
 
 
 class StallDetector:
@@ -21,12 +22,15 @@ class StallDetector:
         """Return how long a request read now may have been delayed by a stall."""
         return 0 if self._sampled_at_ms is None else self._sample(self._sampled_at_ms)
 
-    async def watch(self) -> None:
-        """Sample the clock every `SAMPLE_INTERVAL_S` seconds until cancelled."""
+    async def watch(self, log: ProcessLog) -> None:
+        """Sample the clock every `SAMPLE_INTERVAL_MS`, and log stalls, until cancelled."""
         self._sampled_at_ms = self._now_ms()
         while True:
             self._sample(self._sampled_at_ms)
-            await asyncio.sleep(SAMPLE_INTERVAL_S)
+            due_ms = self._sampled_at_ms + SAMPLE_INTERVAL_MS
+            await asyncio.sleep(SAMPLE_INTERVAL_MS / 1000)
+            if (gap_ms := self._now_ms() - due_ms) >= SAMPLE_INTERVAL_MS:
+                log.note("warning", "gateway.paused", {"gap_ms": gap_ms})
 
     def _sample(self, before_ms: int) -> int:
         self._sampled_at_ms = now_ms = self._now_ms()

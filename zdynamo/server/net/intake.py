@@ -32,8 +32,9 @@ class Intake:
 
     def __init__(self, source: Socket, connection_bytes_max: int = CONNECTION_BYTES_MAX) -> None:
         self.source = source
-        self.queues: dict[bytes, deque[tuple[list[bytes], int, int]]] = {}  # Parts, size and arrival time.
+        self.queues: dict[bytes, deque[tuple[list[bytes], int, int, int]]] = {}  # Parts, size and `drain`'s times.
         self.extra_wait_ms = 0  # How much earlier than `arrived_at_ms` the message last yielded by `take` arrived.
+        self.read_at_us = 0  # When that message left the socket.
         self.address = ""  # The IP address of that message's sender.
         self._addresses: dict[bytes, str] = {}  # By connection, because a copied message has no address.
         self._connection_bytes_max = connection_bytes_max
@@ -42,7 +43,7 @@ class Intake:
         self._share = 0.0  # The bytes to which a connection is entitled if it has always had a queue.
         self._schedule: list[tuple[float, bytes]] = []  # A heap of connections, by the share at which each is due.
 
-    def drain(self, arrived_at_ms: int) -> int:
+    def drain(self, arrived_at_ms: int, now_us: int = 0) -> int:
         """Move the socket's messages into the queues. Return the number of messages dropped."""
         dropped = 0
         for _ in range(DRAINED_MAX):
@@ -60,7 +61,7 @@ class Intake:
                 self._addresses[connection] = address_of(frames[-1])
                 self._schedule_next(connection, size)
             queue = self.queues.setdefault(connection, deque())
-            queue.insert(0 if parts[-1].startswith(PING) else len(queue), (parts, size, arrived_at_ms))
+            queue.insert(0 if parts[-1].startswith(PING) else len(queue), (parts, size, arrived_at_ms, now_us))
             self._bytes[connection] += size
             self._total_bytes += size
         return dropped
@@ -76,7 +77,7 @@ class Intake:
                 return
             _, connection = heappop(self._schedule)
             queue = self.queues[connection]
-            parts, size, queued_at_ms = queue.popleft()
+            parts, size, queued_at_ms, self.read_at_us = queue.popleft()
             self._share += min(size, PIECE_BYTES) / len(self.queues)
             self._bytes[connection] -= size
             self._total_bytes -= size

@@ -105,7 +105,7 @@ async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: 
     async with unbound_server(cluster, strict=strict) as server:
         now_ms = 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
-        watcher = asyncio.create_task(server.gateway.stalls.watch())
+        watcher = asyncio.create_task(server.gateway.stalls.watch(server.gateway.log))
         waiting, late = Peer(server), Peer(server)
         await asyncio.sleep(0)
         waiting.send("GET stale", "PING", "SET stale 1")
@@ -129,7 +129,7 @@ async def test_a_command_that_was_partly_written_has_an_unknown_outcome(cluster:
     async with unbound_server(cluster, strict=False) as server:
         now_ms = 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
-        watcher = asyncio.create_task(server.gateway.stalls.watch())
+        watcher = asyncio.create_task(server.gateway.stalls.watch(server.gateway.log))
         peer = Peer(server)
         await asyncio.sleep(0)
         peer.send("MSET " + " ".join(f"partly{index} 1" for index in range(WINDOW + 1)))

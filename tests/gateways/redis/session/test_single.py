@@ -74,7 +74,7 @@ async def test_a_single_write_is_refused_after_a_pause(cluster: InProcessCluster
     async with unbound_server(cluster) as server:
         peer, now_ms = Peer(server), 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
-        watcher = asyncio.create_task(server.gateway.stalls.watch())
+        watcher = asyncio.create_task(server.gateway.stalls.watch(server.gateway.log))
         await asyncio.sleep(0)
 
         now_ms += TIMEOUT_MS
