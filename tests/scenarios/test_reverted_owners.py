@@ -148,17 +148,77 @@ def test_reads_fail_if_the_witness_reaches_one_reverted_owner_later(take_snapsho
         sim.client().get("k")
 
 
-@pytest.mark.slow
-def test_reads_fail_once_the_source_of_an_empty_owner_turns_out_reverted():
-    sim, owners, snapshots = with_missed_write(of_disk)
+def cut_power(sim, names):
+    for name in names:
+        sim.simulation.cut_power(name)
+    for name in names:
+        sim.start(name)
+    sim.run(3_000)
+
+
+def assert_reads_fail(sim):
+    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
+        sim.client().get("k")
+
+
+@pytest.mark.parametrize(
+    ("take_snapshot", "restarted"),
+    [
+        (of_disk, (0, 1)),
+        (with_memory, (0, 1)),
+        pytest.param(with_memory, (), marks=pytest.mark.slow),
+        *(pytest.param(of_disk, each, marks=pytest.mark.slow) for each in ((), (0,), (1,), (0, 0))),
+        *(pytest.param(each, (0, 1), marks=pytest.mark.slow) for each in SLOW_SNAPSHOTS[:-1]),
+    ],
+)
+def test_reads_fail_once_the_source_of_an_empty_owner_turns_out_reverted(take_snapshot, restarted):
+    sim, owners, snapshots = with_missed_write(take_snapshot)
     witness = stop_witness(sim, owners)
     restart(sim, owners, snapshots | {owners[1]: Disk()})
+    assert sim.client().get("k").value == "old"
+    for index in restarted:
+        cut_power(sim, [owners[index]])
 
     sim.start(witness)
     sim.run(3_000)
 
-    with pytest.raises(QuorumNotMet, match=LOSS_REMEDIES):
-        sim.client().get("k")
+    assert_reads_fail(sim)
+
+
+@pytest.mark.slow
+def test_a_source_revokes_its_pages_although_it_restarts_after_the_proof():
+    sim, owners, snapshots = with_missed_write(of_disk)
+    witness = stop_witness(sim, owners)
+    restart(sim, owners, snapshots | {owners[1]: Disk()})
+    sim.stop(owners[1])
+    sim.start(witness)
+    sim.run(3_000)
+
+    cut_power(sim, owners[:1])
+    restart(sim, owners, {})
+
+    assert_reads_fail(sim)
+
+
+@pytest.mark.slow
+def test_reads_fail_once_the_source_of_a_push_turns_out_reverted():
+    sim, owners, snapshots = with_missed_write(of_disk)
+    witness = stop_witness(sim, owners)
+    for name in snapshots:
+        sim.simulation.kill(name)
+    sim.simulation.start(owners[2])
+    for name in snapshots:
+        sim.simulation.disks[name] = Disk()
+        sim.simulation.start(name, owners[2])
+    sim.run(8_000)
+    assert_reads_fail(sim)
+    restart(sim, owners, {owners[0]: snapshots[owners[0]]})
+    assert sim.client().get("k").value == "old"
+
+    sim.start(witness)
+    sim.run(3_000)
+
+    assert_reads_fail(sim)
 
 
 @pytest.mark.slow
@@ -174,6 +234,25 @@ def test_a_source_that_is_reverted_after_the_refill_needs_no_operator(take_snaps
     sim.stop(owners[2])
 
     assert sim.client().get("k").value == "newer"
+
+
+@pytest.mark.parametrize("take_snapshot", [of_disk, pytest.param(with_memory, marks=pytest.mark.slow)])
+def test_a_refill_during_an_outage_stands_if_its_source_is_reverted_after_that_outage(take_snapshot):
+    sim, owners, _ = with_missed_write(of_disk)
+    witness = stop_witness(sim, owners)
+    restart(sim, owners, {owners[1]: Disk()})
+    snapshot = take_snapshot(sim, owners[0])
+    sim.start(witness)
+    sim.client().put("k", "newer")
+    sim.run(2_500)
+    for name in owners[1:]:  # The returned member must be the first to prove the reversion.
+        sim.stop(name)
+
+    restart(sim, owners[:1], {owners[0]: snapshot})
+    restart(sim, owners, {})
+    sim.stop(owners[2])
+
+    assert (sim.client().get("k").value, owners[0] in old_copies(sim)) == ("newer", True)
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ CONTROL = frozenset((Hello, Ping, Pong, IndirectPing, IndirectPong, Table))
 HANDSHAKES_MAX = 4096  # Beyond this many peers, Hellos from non-members are ignored.
 REFUSED_MAX = 256  # Refused senders remembered for rate limiting. The oldest are forgotten first.
 
-Evidence = tuple[Mark | None, Mark | None, int, int, int, int]  # See `Marks.evidence_for`.
+Evidence = tuple[Mark | None, Mark | None, int, int, int, int, tuple[int, ...]]  # See `Marks.evidence_for`.
 
 
 @dataclass(slots=True)
@@ -130,6 +130,10 @@ class Handshakes(Component):
             evidence[0], RELEASE, *evidence[1:], down,
         )  # fmt: skip
         return Send(peer, hello)
+
+    def greet_all(self) -> list[Effect]:
+        """Send another Hello to each member whose handshake is complete."""
+        return [self.send_hello(peer) for peer in self._placement.members if self.is_complete(peer)]
 
     def repeat_hello(self, peer: NodeId) -> list[Effect]:
         """Send a Hello to a member, unless it has just been sent one."""

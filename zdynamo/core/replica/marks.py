@@ -14,6 +14,7 @@ that depends on the time, so such a process does not reach the marks of its lost
 """
 
 from collections import deque
+from itertools import islice
 
 import xxhash
 from msgspec import Struct
@@ -23,6 +24,7 @@ from zdynamo.core.component import Component
 from zdynamo.core.events import Effect
 from zdynamo.core.pending import Pending
 from zdynamo.core.replica.journal import SEGMENT_BYTES, Journal
+from zdynamo.core.replica.provisional import ProvisionalPages
 from zdynamo.core.replica.store_ids import StoreIds
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.step import Step
@@ -42,6 +44,7 @@ FIRST_LIMIT = 2**62  # A process starts at a random mark below this one.
 LIMIT = FIRST_LIMIT + SPAN  # No process reaches this mark. If it were recorded, its sender would look reverted.
 SKIP_MAX = 2**16  # Skipped in each interval with writes, but not at level 6, whose nodes assume a smaller span.
 SKIPS_MAX = 1_024  # Earlier skips are forgotten, and prove nothing.
+SAVED_SKIPS = 4  # A restart forgets earlier ones. That matters only if no fsync has finished since them.
 
 
 class _SavedMarks(Struct, array_like=True):
@@ -71,6 +74,7 @@ class Marks(Component):
         self._first = self._syncs.staged_mark = nonce % FIRST_LIMIT
         self.store_ids = StoreIds(store, self.heard, self._first, SPAN)
         self._forgotten = self.store_ids.forgotten_marks
+        self.provisional = ProvisionalPages(store)
         self._reverted_generation = 0  # The latest generation in which this process has handled a reversion.
         self.written = 0  # The mark of the last commit that has requested an fsync.
         self._skipped: deque[range] = deque(maxlen=SKIPS_MAX)
@@ -85,6 +89,7 @@ class Marks(Component):
             placement.drop_former_members(table)
         self._accepted_by.intersection_update(placement.members)
         self.store_ids.on_view(placement)
+        self.provisional.on_view(placement)
         self._first_generation = self._first_generation or view.me.generation
         if saved.cluster != placement.origin:
             saved.cluster, saved.own = placement.origin, {}
@@ -116,12 +121,13 @@ class Marks(Component):
             self._heard_written[sender] = generation, written
         return True
 
-    def evidence_for(self, peer: NodeId) -> tuple[Mark | None, Mark | None, int, int, int, int]:
+    def evidence_for(self, peer: NodeId) -> tuple[Mark | None, Mark | None, int, int, int, int, tuple[int, ...]]:
         """Return the `heard_mark` of a `Hello` to a peer, and its fields from `written_mark` on."""
         heard = Mark(peer, *self.heard[peer]) if peer in self.heard else None
         written = Mark(peer, *self._heard_written[peer]) if peer in self._heard_written else None
         ids = self.store_ids
-        return heard, written, self.journal.oldest_generation(peer), ids.heard_from(peer), ids.own, self._first
+        awaited = self.journal.oldest_generation(peer)
+        return heard, written, awaited, ids.heard_from(peer), ids.own, self._first, self.provisional.confirmed
 
     def on_disconnected(self, peer: NodeId) -> None:
         """Remember the last mark that a peer can have heard, because a resumed process repeats the later ones."""
@@ -154,16 +160,16 @@ class Marks(Component):
         """True while this process has a generation in which it has also run after its snapshot."""
         return 0 < self._generation <= self.forked_generation
 
-    def is_lost(self, mark: Mark | None) -> bool:
+    def is_lost(self, hello: Hello) -> bool:
         """Return True if a peer has heard a mark that this store lacks, unless this process knows that it is old."""
-        return self._placement.view.old_copy < self._generation and self._lacks(mark, self._saved.own)
+        return self._placement.view.old_copy < self._generation and self._lacks(hello, self._saved.own)
 
     def is_reverted(self, hello: Hello) -> bool:
         """Return True if this store lacks a mark that it has made itself, and `on_reverted` has not handled that."""
         mark = hello.heard_mark
         if mark is None or self._reverted_generation >= min(mark.generation, self._generation):
             return False
-        return self.store_ids.is_own(hello.heard_store_id) and self._lacks(mark, self._forgotten | self._saved.own)
+        return self.store_ids.is_own(hello.heard_store_id) and self._lacks(hello, self._forgotten | self._saved.own)
 
     def on_reverted(self) -> None:
         """Ignore further proofs of this reversion. The commit blocks for its fsync, because new marks replace them."""
@@ -172,10 +178,12 @@ class Marks(Component):
         self.store_ids.stage()
         self._store.put(KEY, encode(self._saved), synced=True)
 
-    def _lacks(self, mark: Mark | None, own: dict[int, int]) -> bool:
-        if mark is None or mark.node != self._placement.me:
+    def _lacks(self, hello: Hello, own: dict[int, int]) -> bool:
+        mark = hello.heard_mark
+        if mark is None or mark.node != self._placement.me or mark.generation < min(own):
             return False
-        return mark.generation >= min(own) and not 0 <= own.get(mark.generation, -1) - mark.number < SPAN
+        is_unsent = any(first <= mark.number < stop for first, stop in self.store_ids.unsent.get(hello.member.id, ()))
+        return is_unsent or not 0 <= own.get(mark.generation, -1) - mark.number < SPAN
 
     def on_write(self) -> None:
         """Add the next mark to a commit that writes anyway, so that it needs no fsync of its own."""
@@ -228,6 +236,18 @@ class Marks(Component):
             gap = range(first, first + xxhash.xxh32_intdigest(b"%d" % self._step.now.wall_ms) % SKIP_MAX)
             self._skipped.append(gap)
             self._saved.own[self._generation] = self._syncs.staged_mark = gap.stop
+            self._save_unsent()
+
+    def _save_unsent(self) -> None:
+        """Stage the ranges of marks that this process will never have sent to each disconnected peer.
+
+        A resumed process may pass the marks of its lost run, and restart before such a peer returns.
+        """
+        if bounds := {peer: bound for peer, bound in self._sent_max.items() if bound < self._first + SPAN}:
+            skips = [(gap.start, gap.stop) for gap in islice(reversed(self._skipped), SAVED_SKIPS)]
+            for peer, bound in bounds.items():
+                self.store_ids.unsent[peer] = [(bound + 1, self._syncs.durable_mark), *skips]
+            self.store_ids.stage()
 
     def forget(self) -> None:
         """Set the marks of earlier generations aside. After a forfeit, only `is_reverted` still needs them."""

@@ -25,6 +25,7 @@ class _SavedIds(Struct, array_like=True):
     peers: dict[NodeId, dict[int, int]] = {}  # By first mark, for the process that was heard and for the latest one.
     originals: list[int] = []  # The IDs of the stores that this one was copied from.
     forgotten_marks: dict[int, int] = {}  # See `Marks.forget`. They are kept here because this row rarely changes.
+    unsent: dict[NodeId, list[tuple[int, int]]] = {}  # See `Marks._save_unsent`.
 
 
 class StoreIds:
@@ -40,6 +41,7 @@ class StoreIds:
         self._saved = load_state(store, KEY, _SavedIds)
         self._saved.own = self._saved.own or first_mark
         self.forgotten_marks = self._saved.forgotten_marks
+        self.unsent = self._saved.unsent
 
     @property
     def own(self) -> int:
@@ -71,6 +73,7 @@ class StoreIds:
 
     def on_view(self, placement: Placement) -> None:
         placement.drop_former_members(self._saved.peers)
+        placement.drop_former_members(self.unsent)
         self.stage()
 
     def _heard_process(self, peer: NodeId) -> dict[int, int]:

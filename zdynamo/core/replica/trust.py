@@ -32,32 +32,39 @@ class Trust:
         self._has_resumed = False  # Until the view reports the directory as old.
         self._is_reverted = False  # From the proof until the partitions recover.
         self._is_refilling = False  # From then until they have settled.
-        self._has_ever_resumed = False
         if startup_check.recovery_cause.may_lack_fsynced_data or startup_check.gaps:
             marks.store_ids.renew()
         self.forfeit(startup_check.recovery_cause, only=Forfeit.REGISTER_VOTES)
         if startup_check.gaps:
             self.forfeit(RecoveryCause.DAMAGED)
 
-    @property
-    def started_reverted(self) -> bool:
-        """True while the node recovers from a reversion that preceded everything that this process has served."""
-        return self._is_refilling and not self._has_ever_resumed
+    def provisional_ids(self, unheard: list[NodeId], placement: Placement, wall_ms: int) -> tuple[int, ...]:
+        """Return the IDs for a page that is sent while the `unheard` members have no handshake."""
+        doubting = [*unheard, placement.me] if self._is_reverted else unheard  # The forfeit awaits the next view.
+        return self._marks.provisional.issue(doubting, salt=f"{placement.view.me.process_id} {wall_ms}")
+
+    def revoked_ids(self, partition: Partition) -> tuple[int, ...]:
+        """Return the IDs that a request for a page of the partition revokes."""
+        return self._marks.provisional.revoked if partition.intact_needed else ()
 
     def check(self, peer: NodeId, hello: Hello, placement: Placement) -> StoreReverted | None:
         """Return the report for the router if a peer's marks prove the store old."""
         self._marks.store_ids.on_hello(peer, hello, placement)
+        if hello.confirmed_pages:
+            for partition in self._replica.partitions.values():
+                partition.pop_provisional(hello.confirmed_pages)
         if not self._replica.store.durable:  # It reports no marks, so a peer has heard one only in a damaged frame.
             return None
         if self._marks.detect_resumption(peer, hello):
-            self._has_resumed = self._has_ever_resumed = True
+            self._has_resumed = True
             self._dots.actors.clear()  # Their writes are as old as the snapshot.
             self.renew_ids(salt=hello.heard_mark.number if hello.heard_mark else 0)
         is_reverted = self._marks.is_forked or self._marks.is_reverted(hello)
         self._is_reverted |= is_reverted
+        self._marks.provisional.decide(peer, is_reverted=is_reverted)
         if self._marks.is_forked:
             return StoreReverted(self._marks.forked_generation)
-        if self._marks.is_lost(hello.heard_mark):
+        if self._marks.is_lost(hello):
             return StoreReverted()
         if is_reverted:  # The store has been forfeited before this proof. Any progress since must be repeated.
             owned = [each for each in self._replica.partitions.values() if each.owned]
@@ -116,6 +123,7 @@ class Trust:
             self._is_reverted = False
             self._is_refilling = True
             self._marks.on_reverted()
+            self._marks.provisional.decide(placement.me, is_reverted=True)
         for partition in self._replica.partitions.values():
             if not partition.owned or partition.is_settled:
                 continue

@@ -46,13 +46,14 @@ class PushJob(Job):
         return digests, key
 
     async def _compare(
-        self, owners: list[NodeId], partition: Partition, digests: dict[bytes, int]
+        self, owners: list[NodeId], partition: Partition, digests: dict[bytes, int], provisional: tuple[int, ...] = ()
     ) -> dict[NodeId, RecordsCompared]:
         self._account.spend(len(digests) * RECORD_BYTES // SCAN_DISCOUNT)
         items = tuple(digests.items())
         request = CompareRecords(
-            UNNUMBERED, partition.number, self._placement.layout, items, partition.loss_at_ms, partition.intact_needed
-        )
+            UNNUMBERED, partition.number, self._placement.layout, items, partition.loss_at_ms, partition.intact_needed,
+            provisional,
+        )  # fmt: skip
         comparisons = self.send(owners, request, RecordsCompared)
         await self.wait_for_responses()
         return comparisons
