@@ -186,6 +186,32 @@ def test_reads_fail_once_the_source_of_an_empty_owner_turns_out_reverted(take_sn
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("restarts", [1, 3])
+def test_a_resumed_process_is_detected_by_a_member_that_it_had_not_reached(restarts):
+    sim = durable_cluster()
+    sim.simulation.tick_ms = 10
+    sim.stop("c")
+    cut_power(sim, "a")
+    snapshot = with_memory(sim, "a")
+    sim.start("c")
+    sim.stop("b")
+    sim.client().put("k", "new")
+    sim.stop("c")
+
+    restart(sim, "ab", {"a": snapshot})
+    for _ in range(restarts):
+        for number in range(20):  # The marks pass those of the lost run.
+            sim.client().put(f"other:{number}", number)
+            sim.run(100)
+        cut_power(sim, "a")
+    sim.start("c")
+    sim.run(3_000)
+    sim.stop("c")
+
+    assert (sim.client().get("k").value, old_copies(sim)) == ("new", {"a"})
+
+
+@pytest.mark.slow
 def test_a_source_revokes_its_pages_although_it_restarts_after_the_proof():
     sim, owners, snapshots = with_missed_write(of_disk)
     witness = stop_witness(sim, owners)

@@ -45,6 +45,7 @@ LIMIT = FIRST_LIMIT + SPAN  # No process reaches this mark. If it were recorded,
 SKIP_MAX = 2**16  # Skipped in each interval with writes, but not at level 6, whose nodes assume a smaller span.
 SKIPS_MAX = 1_024  # Earlier skips are forgotten, and prove nothing.
 SAVED_SKIPS = 4  # A restart forgets earlier ones. That matters only if no fsync has finished since them.
+UNSENT_MAX = 8 * (1 + SAVED_SKIPS)  # A peer's ranges of the last eight processes. Earlier ones prove nothing.
 
 
 class _SavedMarks(Struct, array_like=True):
@@ -239,14 +240,17 @@ class Marks(Component):
             self._save_unsent()
 
     def _save_unsent(self) -> None:
-        """Stage the ranges of marks that this process will never have sent to each disconnected peer.
+        """Stage the ranges of marks that this process will never have sent to each member without a handshake.
 
         A resumed process may pass the marks of its lost run, and restart before such a peer returns.
         """
-        if bounds := {peer: bound for peer, bound in self._sent_max.items() if bound < self._first + SPAN}:
+        unsent = self.store_ids.unsent
+        bounds = {peer: self._sent_max.get(peer, self._first) for peer in self._placement.members}
+        if peers := [peer for peer in bounds if bounds[peer] < self._first + SPAN and peer != self._placement.me]:
             skips = [(gap.start, gap.stop) for gap in islice(reversed(self._skipped), SAVED_SKIPS)]
-            for peer, bound in bounds.items():
-                self.store_ids.unsent[peer] = [(bound + 1, self._syncs.durable_mark), *skips]
+            for peer in peers:
+                earlier = [each for each in unsent.get(peer, ()) if not 0 < each[0] - self._first < SPAN]
+                unsent[peer] = [(bounds[peer] + 1, self._syncs.durable_mark), *skips, *earlier][:UNSENT_MAX]
             self.store_ids.stage()
 
     def forget(self) -> None:
