@@ -6,6 +6,7 @@ from functools import wraps
 
 import uvloop
 
+from zdynamo.gateways.redis.commands import State
 from zdynamo.gateways.redis.refusals import Refusals
 from zdynamo.gateways.redis.replies import Error
 from zdynamo.gateways.redis.scripting.messages import Call
@@ -31,6 +32,12 @@ def call(source: str) -> Call:
 INCREMENT = call("return redis.call('INCR', KEYS[1])")
 ENDLESS = call("redis.call('SET', KEYS[1], 100) while true do pcall(function() while true do end end) end")
 SLOW_C_FUNCTION = call("redis.call('SET', KEYS[1], 100) string.find(string.rep('a', 200), string.rep('a*', 30) .. 'b')")
+
+
+async def run_on_key(process: LuaProcess, state: State, calls: list[Call], now_ms: int = 0) -> tuple[State, list]:
+    """Run calls whose only key has this state. Return its new state and the replies."""
+    states, replies = await process.run({b"key": state}, calls, now_ms)
+    return states[b"key"], replies
 
 
 @asynccontextmanager

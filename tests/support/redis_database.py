@@ -13,9 +13,10 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.gateways.redis.commands import Operation, plan
 from zdynamo.gateways.redis.database.clock import ClusterClock
 from zdynamo.gateways.redis.database.executor import Database
+from zdynamo.gateways.redis.database.requests import Condition
 from zdynamo.gateways.redis.replies import CommandError
 from zdynamo.gateways.shared.redis_metrics import Metrics
-from zdynamo.protocol.client import ClientAnswer, ClientRequest, Get, Mutate, Topology
+from zdynamo.protocol.client import ClientAnswer, ClientRequest, Get, Mutate, Topology, Transact
 from zdynamo.testkit.cluster import InProcessCluster
 
 TIMEOUT_MS = 60_000  # Long enough that a client never resends a request to a slow relay.
@@ -40,7 +41,7 @@ class Relay(ScriptedNode):
         """Run an action when the next write arrives, and then forward the write."""
 
         def intercept(request: ClientRequest) -> ClientAnswer:
-            if isinstance(request, Mutate):
+            if isinstance(request, Mutate | Transact):
                 self.script = self.forward
                 action()
             return self.forward(request)
@@ -48,15 +49,22 @@ class Relay(ScriptedNode):
         self.script = intercept
 
     def steps(self) -> list[str]:
-        """Return the kind of each distinct data request so far. A conditional write ends with a question mark."""
-        requests = {each.request: each for each in self.received if isinstance(each, Get | Mutate)}
-        return [
-            "get" if isinstance(each, Get) else each.operation + "?" * (each.version >= 0) for each in requests.values()
-        ]
+        """Return the kind of each distinct data request so far. A conditional write ends with a question mark.
+
+        A transaction is the list of its operations, in brackets.
+        """
+        requests = {each.request: each for each in self.received if isinstance(each, Get | Mutate | Transact)}
+        return [_step_of(each) for each in requests.values()]
 
     def stop(self) -> None:
         super().stop()
         self._node.close()
+
+
+def _step_of(request: Get | Mutate | Transact) -> str:
+    if isinstance(request, Transact):
+        return "[" + " ".join(each.operation + "?" * (each.version >= 0) for each in request.operations) + "]"
+    return "get" if isinstance(request, Get) else request.operation + "?" * (request.version >= 0)
 
 
 def operations(*commands: str) -> list[Operation]:
@@ -72,9 +80,12 @@ class Caller:
         self.clock = ClusterClock(client, options["timeout_ms"])
         self.database = Database(client, self.clock, metrics=self.metrics, **options)
 
-    def submit(self, *commands: str, token: bytes = b"", number: int = 0, **options: Any) -> "asyncio.Future[Any]":
-        """Submit the commands as one atomic job."""
-        return self.database.execute(token, number, operations(*commands), **options)
+    def submit(
+        self, *commands: str, token: bytes = b"", number: int = 0, condition: Condition | None = None
+    ) -> "asyncio.Future[Any]":
+        """Submit the commands as one atomic job. `condition` is that of the first key."""
+        planned = operations(*commands)
+        return self.database.execute(token, number, planned, condition and {(number, planned[0].key): condition})
 
     async def call(self, command: str, **options: Any) -> Any:
         """Return the reply to one command, or the code of its failure."""

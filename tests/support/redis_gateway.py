@@ -74,6 +74,11 @@ def replies_in(data: bytes | bytearray) -> list[Reply]:
     return replies
 
 
+def as_received(error: Error) -> Error:
+    """Return one of the gateway's errors without the fields that are not sent."""
+    return Error(error.text)
+
+
 def code_of(reply: Reply) -> str:
     """Return the code of an error reply, such as ERR."""
     assert isinstance(reply, Error), reply

@@ -7,6 +7,7 @@ import platform
 import random
 
 from zdynamo.gateways.redis.commands import COMMANDS
+from zdynamo.gateways.redis.commands.table import JOINT_COMMANDS
 
 DAY_S = 86_400
 DISTANT_S = 7_300_000_000  # In the year 2201, which is after every relative expiry.
@@ -15,7 +16,19 @@ HIGHEST, LOWEST = 2**63 - 1, -(2**63)
 # Capital words name methods of `Episode`. A trailing `*` repeats the word up to three times.
 SYNTAX = {
     "del unlink exists mget": "KEY KEY*",
-    "mset": "KEY VALUE KEY_VALUE*",
+    "mset msetnx": "KEY VALUE KEY_VALUE*",
+    "rename renamenx": "KEY KEY",
+    "copy": "KEY KEY COPY_OPTION*",
+    "smove": "SET SET FIELD",
+    "sinter sunion sdiff": "SET SET*",
+    "sinterstore sunionstore sdiffstore": "SET SET SET*",
+    "lmove": "LIST LIST END END",
+    "rpoplpush": "LIST LIST",
+    "lmpop": "LISTS END POP_OPTION*",
+    "zmpop": "ZSETS EXTREME POP_OPTION*",
+    "zinter zunion zdiff": "WEIGHTED_SETS",
+    "zinterstore zunionstore zdiffstore": "ZSET WEIGHTED_SETS",
+    "zrangestore": "ZSET RANGE_QUERY REVERSAL RANGE_OPTION*",
     "type ttl pttl expiretime pexpiretime persist": "KEY",
     "expire": "KEY EX CONDITION*",
     "pexpire": "KEY PX CONDITION*",
@@ -68,7 +81,7 @@ TEMPLATES = {name: template.split() for names, template in SYNTAX.items() for na
 assert {name.encode() for name in TEMPLATES} == COMMANDS.keys()
 if platform.machine() != "x86_64":  # Redis's results depend on the machine's `long double`.
     del TEMPLATES["incrbyfloat"], TEMPLATES["hincrbyfloat"]
-NAMES = [*TEMPLATES, *["set", "hset", "sadd", "lpush", "rpush", "zadd", "zadd", "zadd"] * 3]
+NAMES = [*TEMPLATES, *["set", "hset", "sadd", "lpush", "rpush", "zadd", "zadd", "zadd"] * 5]
 
 JUNK = b"x\r\ny"
 FIELDS = [b"a", b"b", b"ab", b"", b"-3", b"10", b"a]-^\\", b"\xff\x00\n"]  # With JUNK, few enough for one SSCAN.
@@ -78,15 +91,16 @@ ODD_SCORES = b"1e308 1e309 -0x1p9999 5e-324 1e-400 0x1p-2000 1e17 0x1p62 5e18 1e
 
 
 class Episode:
-    """Generates requests on five keys. Each key is usually, but not always, used with one type.
+    """Generates requests on eight keys. Each key is usually, but not always, used with one type.
 
-    A sixth key, `lex_key`, is a sorted set with equal scores, because lexical ranges of other sets are unspecified.
+    A ninth key, `lex_key`, is a sorted set with equal scores, because lexical ranges of other sets are unspecified.
     """
 
     def __init__(self, source: random.Random, prefix: str) -> None:
         self._random = source
         self._used_days: set[int] = set()
-        self.keys = [f"{prefix}:{kind}".encode() for kind in ("string", "hash", "set", "list", "zset")]
+        kinds = "string", "hash", "set", "list", "zset", "set2", "list2", "zset2"
+        self.keys = [f"{prefix}:{kind}".encode() for kind in kinds]
         self.lex_key = f"{prefix}:lex".encode()
 
     def request(self, only_key: bytes | None = None) -> list[bytes]:
@@ -101,7 +115,7 @@ class Episode:
                 words += made if isinstance(made, list) else [made]
         if self._is_rare():
             words = words[: self._random.randint(1, len(words))]
-        elif self._is_rare() and not COMMANDS[name.encode()].combine:
+        elif self._is_rare() and not (name.encode() in JOINT_COMMANDS or COMMANDS[name.encode()].combine):
             words.append(JUNK)
         if name == "spop" and len(words) == 2:  # Two servers would remove different members.
             return self.request(only_key)
@@ -109,10 +123,6 @@ class Episode:
         if only_key and self.lex_key in encoded:
             return self.request(only_key)
         return [only_key if only_key and word in self.keys else word for word in encoded]
-
-    def rename(self) -> list[bytes]:
-        """Return a RENAME or RENAMENX, which is valid only outside a block."""
-        return [self._any_case(self._pick(b"rename", b"renamenx")), self._key(), self._key()]
 
     def _pick(self, *choices):
         return self._random.choice(choices)
@@ -139,13 +149,45 @@ class Episode:
         return self._usual_key(1)
 
     def _set(self):
-        return self._usual_key(2)
+        return self._usual_key(self._pick(2, 5))
 
     def _list(self):
-        return self._usual_key(3)
+        return self._usual_key(self._pick(3, 6))
 
     def _zset(self):
-        return self._usual_key(4)
+        return self._usual_key(self._pick(4, 7))
+
+    def _counted(self, key):
+        keys = [key() for _ in range(self._pick(1, 2, 2, 3))]
+        return [self._pick(0, -1, 9, b"x") if self._is_rare() else len(keys), *keys]
+
+    def _lists(self):
+        return self._counted(self._list)
+
+    def _zsets(self):
+        return self._counted(self._zset)
+
+    def _weighted_sets(self):
+        words = self._counted(lambda: self._pick(self._zset(), self._zset(), self._set()))
+        weights = [self._any_case("weights"), *(self._score() for _ in words[1:])]
+        aggregate = [self._any_case("aggregate"), self._choice("sum", "min", "max")]
+        options = self._random.sample([weights, aggregate, [self._any_case("withscores")]], self._pick(0, 0, 1, 2))
+        return words + [word for option in options for word in option]
+
+    def _choice(self, *words):
+        return JUNK if self._is_rare() else self._any_case(self._pick(*words))
+
+    def _end(self):
+        return self._choice("left", "right")
+
+    def _extreme(self):
+        return self._choice("min", "max")
+
+    def _copy_option(self):
+        return self._choice("replace")
+
+    def _pop_option(self):
+        return self._pick([], [self._any_case("count"), self._index()])
 
     def _lex_set(self):
         return self.lex_key

@@ -31,7 +31,7 @@ def address(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def gateway(address):
-    with redis_gateway(address, token=token("gateway"), strict=False) as running:
+    with redis_gateway(address, token=token("gateway")) as running:
         yield running
 
 

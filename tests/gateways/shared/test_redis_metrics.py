@@ -26,10 +26,10 @@ def test_a_reader_sees_counts_that_were_added_after_it_opened_the_file(descripto
     writer.command(b"incr", "unknown")
     writer.connections += 3
     writer.conflicts += 2
-    writer.multi_key_blocks += 1
+    writer.refusals += 1
 
     assert counted(reader) == {("get", "ok"): 2, ("incr", "unknown"): 1}
-    assert (reader.connections, reader.conflicts, reader.multi_key_blocks) == (3, 2, 1)
+    assert (reader.connections, reader.conflicts, reader.refusals) == (3, 2, 1)
 
 
 def test_a_second_writer_continues_the_counts_of_the_first(descriptor):

@@ -7,7 +7,7 @@ from zdynamo.gateways.shared.settings import GatewaySettings, command, parse
 
 
 def test_the_process_reads_the_settings_from_its_only_argument():
-    settings = GatewaySettings(3, ("a:1",), "b:2", names=("db",), redis=RedisSettings(strict=False), redis_setup=4)
+    settings = GatewaySettings(3, ("a:1",), "b:2", names=("db",), redis=RedisSettings(scripts=False), redis_setup=4)
 
     *_, module, argument = command("zdynamo.gateways.redis", settings)
 

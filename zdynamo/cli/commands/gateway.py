@@ -58,7 +58,7 @@ def gateway(
     A gateway is stateless and is not a cluster member, so you can run any number of them. Pass several seeds so that it
     can start while one is down. Crashed workers are restarted.
 
-    A gateway reads its token and settings from the environment, such as ZDYNAMO_TOKEN and ZDYNAMO_REDIS_STRICT=false.
+    A gateway reads its token and settings from the environment, such as ZDYNAMO_TOKEN and ZDYNAMO_REDIS_SCRIPTS=false.
 
     Example: zdynamo gateway --seed 10.0.0.1:7400 --seed 10.0.0.2:7400 --workers 2 --port 8080
     """

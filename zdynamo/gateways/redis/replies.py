@@ -1,7 +1,7 @@
 """The replies to Redis commands, independent of the protocol version."""
 
 from collections.abc import Sequence
-from typing import TypeAlias, final
+from typing import Any, Literal, TypeAlias, final
 
 from msgspec import Struct
 
@@ -20,6 +20,8 @@ class Error(Struct, frozen=True):
     text: bytes
     is_refusal: bool = False  # See `Refusal`.
     is_denial: bool = False  # See `Denial`.
+    # Set if the cluster or the gateway has failed, rather than the command. The code is then TRYAGAIN or UNKNOWN.
+    failure: Literal["", "unavailable", "overloaded", "unknown"] = ""
 
 
 @final
@@ -76,26 +78,48 @@ class CommandError(Exception):
     Unless `may_be_applied` is true, the command certainly wrote nothing.
     """
 
-    def __init__(self, text: str | bytes, *, may_be_applied: bool = False) -> None:
+    def __init__(self, text: str | bytes, **cause: Any) -> None:
+        """Create the exception. `cause` has the further fields of `Error`."""
         super().__init__(text)
-        self.reply = Error(text if isinstance(text, bytes) else text.encode(errors="backslashreplace"))
-        self.may_be_applied = may_be_applied
+        self.reply = Error(text if isinstance(text, bytes) else text.encode(errors="backslashreplace"), **cause)
+
+    @property
+    def may_be_applied(self) -> bool:
+        return self.reply.failure == "unknown"
+
+    @property
+    def may_blame_one_command(self) -> bool:
+        """True if commands that have failed together like this wrote nothing, and may succeed separately."""
+        return not self.may_be_applied and (self.reply.is_refusal or not self.reply.failure)
 
 
 class Refusal(CommandError):
     """A command met a restriction that Redis lacks. The text is logged, so it must contain no key or value."""
 
     def __init__(self, text: str | bytes) -> None:
-        super().__init__(text)
-        self.reply = Error(self.reply.text, is_refusal=True)
+        super().__init__(text, is_refusal=True)
 
 
 class Denial(CommandError):
     """The gateway denied a command without asking a node. The text is logged, so it must contain no secret."""
 
     def __init__(self, text: str) -> None:
-        super().__init__(text)
-        self.reply = Error(self.reply.text, is_denial=True)
+        super().__init__(text, is_denial=True)
+
+
+class Unavailable(CommandError):
+    """A command wrote nothing, and may succeed later. The text starts with TRYAGAIN."""
+
+    def __init__(self, text: str, *, is_refusal: bool = False) -> None:
+        super().__init__(text, is_refusal=is_refusal, failure="unavailable")
+
+
+def as_unknown(error: Error) -> Error:
+    """Return the error for a command that failed like this, but may have written."""
+    if error.failure == "unknown":
+        return error
+    reason = error.text.partition(b" ")[2]
+    return Error(b"UNKNOWN the command may be partly or fully applied; " + reason, error.is_refusal, failure="unknown")
 
 
 def double_text(number: float) -> bytes:

@@ -7,17 +7,17 @@ from typing import Any
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
-from zdynamo.gateways.redis.replies import Error
+from zdynamo.gateways.redis.replies import Unavailable
 from zdynamo.gateways.redis.sentinel.events import switch_events
 from zdynamo.gateways.redis.session.connection import Connection
 from zdynamo.gateways.redis.session.state import Gateway
-from zdynamo.gateways.redis.session.transactions import renew_watch
+from zdynamo.gateways.redis.session.transactions import renew_watches
 from zdynamo.gateways.shared.log import ProcessLog
 from zdynamo.gateways.shared.redis_metrics import Metrics
 from zdynamo.gateways.shared.server import CHECK_S, GatewayServer
 
 FINISH_S = 0.9  # At shutdown, commands in progress get this long to finish.
-ISOLATED = Error(b"TRYAGAIN this gateway cannot serve keys: reconnect")
+ISOLATED = Unavailable("TRYAGAIN this gateway cannot serve keys: reconnect").reply
 
 
 class Server(GatewayServer[Connection]):
@@ -78,7 +78,7 @@ class Server(GatewayServer[Connection]):
         self._checks += 1
         for connection in list(self.connections):
             connection.close_if_stuck(self._checks * CHECK_S)
-            renew_watch(connection.pipeline.session)
+            renew_watches(connection.pipeline.session)
         if self.gateway.isolation.problem and self.gateway.settings.gateways:
             self._close_late_arrivals()
 

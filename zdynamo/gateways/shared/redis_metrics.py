@@ -27,10 +27,8 @@ NAME_BYTES_MAX = 32  # A longer name is counted as UNSUPPORTED.
 
 # The file is an array of words: a header, then one row per command with a count per outcome and the name.
 WORD_BYTES = 8
-HEADER_WORDS = 10
-CONNECTIONS, CONFLICTS, MULTI_KEY_BLOCKS, REFUSALS, ISOLATED, DOWN, SWITCHES, ABANDONED, SHED, ROWS = range(
-    HEADER_WORDS
-)
+HEADER_WORDS = 9
+CONNECTIONS, CONFLICTS, REFUSALS, ISOLATED, DOWN, SWITCHES, ABANDONED, SHED, ROWS = range(HEADER_WORDS)
 ROW_WORDS = len(OUTCOMES) + NAME_BYTES_MAX // WORD_BYTES
 FILE_BYTES = (HEADER_WORDS + COMMANDS_MAX * ROW_WORDS) * WORD_BYTES
 COLUMNS = {outcome: column for column, outcome in enumerate(OUTCOMES)}
@@ -70,7 +68,6 @@ class Metrics:
 
     connections = HeaderWord(CONNECTIONS)  # Open client connections.
     conflicts = HeaderWord(CONFLICTS)  # Batches that ran again because their compare-and-set failed.
-    multi_key_blocks = HeaderWord(MULTI_KEY_BLOCKS)  # MULTI blocks that used several keys.
     refusals = HeaderWord(REFUSALS)  # Commands that the gateway lacks, or that met a restriction that Redis lacks.
     isolated = HeaderWord(ISOLATED)  # 1 while the process cannot serve keys.
     gateways_down = HeaderWord(DOWN)  # Entries of redis.gateways that fail their probes.

@@ -122,7 +122,7 @@ def test_a_gateway_serves_the_sums_of_its_redis_workers(cluster: InProcessCluste
     first.command(b"get", "ok")
     second.command(b"incr", "unknown")
     second.command(b"get", "ok")
-    first.connections, second.connections, first.conflicts, second.multi_key_blocks = 1, 2, 4, 5
+    first.connections, second.connections, first.conflicts, second.shed = 1, 2, 4, 5
 
     with http_app(cluster, gateway=True) as gateway:
         gateway.state.redis_metrics = [first, second]
@@ -133,7 +133,7 @@ def test_a_gateway_serves_the_sums_of_its_redis_workers(cluster: InProcessCluste
         ("zdynamo_redis_commands_total", "incr", "unknown"): 1,
         ("zdynamo_redis_connections",): 3,
         ("zdynamo_redis_conflicts_total",): 4,
-        ("zdynamo_redis_multi_key_blocks_total",): 5,
+        ("zdynamo_redis_shed_total",): 5,
     }
 
 

@@ -6,7 +6,7 @@ import random
 import pytest
 from support.redis_requests import Episode
 
-from zdynamo.gateways.redis.commands import DELETED, Entry, apply, plan
+from zdynamo.gateways.redis.commands import DELETED, Entry, Workspaces, apply, keys_of, plan
 from zdynamo.gateways.redis.commands.entry import COLLECTION_BYTES_MAX
 from zdynamo.gateways.redis.replies import OK, CommandError, Error, SetReply
 from zdynamo.gateways.redis.values import stored_form
@@ -203,22 +203,55 @@ def test_floats_are_added_as_long_doubles_of_x86_64(value, increment, total):
 
 def test_commands_never_modify_their_input_and_write_only_if_they_declare_it():
     """A batch is applied again after a conflict, and a read-only token may run any command that declares no write."""
-    episode, states, writes = Episode(random.Random(0), "key"), {}, 0
+    episode, writes = Episode(random.Random(0), "key"), 0
+    states = {}
     for _ in range(3000):
         try:
             operations = plan(episode.request()).operations
         except CommandError:
             continue
         for operation in operations:
-            before = states.get(operation.key)
+            before = {key: states.get(key) for key in keys_of([operation])}
             snapshot = copy.deepcopy(before)
+            workspaces = Workspaces(before, NOW_MS)
 
-            after, reply = apply(operation, before, NOW_MS)
+            reply = workspaces.apply(operation)
 
+            after = workspaces.result()
+            has_written = any(after[key] is not before[key] for key in before)
             assert before == snapshot
-            assert after is before or (operation.writes and not isinstance(reply, Error))
-            states[operation.key], writes = after, writes + (after is not before)
+            assert not has_written or (operation.writes and not isinstance(reply, Error))
+            states |= after
+            writes += has_written
     assert writes > 500
+
+
+@pytest.mark.parametrize(
+    ("command", "kind"),
+    [
+        ("SMOVE one other a", frozenset),
+        ("LMOVE one other LEFT LEFT", tuple),
+        ("SUNIONSTORE one one other", frozenset),
+        ("ZUNIONSTORE one 2 one other", frozenset),
+    ],
+)
+def test_a_joint_command_whose_result_is_too_large_changes_no_key(command, kind):
+    before = {b"one": Entry(kind([b"a"])), b"other": Entry(kind([bytes(COLLECTION_BYTES_MAX - 6)]))}
+    workspaces = Workspaces(before, NOW_MS)
+
+    reply = workspaces.apply(*plan(command.encode().split()).operations)
+
+    assert reply.is_refusal and b"split it" in reply.text
+    assert workspaces.result() == before and len(workspaces[b"one"].read().value) == 1
+
+
+def test_a_copy_does_not_follow_the_later_changes_of_its_source():
+    workspaces = Workspaces({b"a": None, b"b": None}, NOW_MS)
+
+    for command in (b"ZADD a 1 x", b"COPY a b", b"ZADD a 2 y", b"ZADD b 3 z"):
+        workspaces.apply(*plan(command.split()).operations)
+
+    assert [dict(each.value) for each in workspaces.result().values()] == [{b"x": 1, b"y": 2}, {b"x": 1, b"z": 3}]
 
 
 def test_spop_returns_each_member_once_and_keeps_the_expiry():

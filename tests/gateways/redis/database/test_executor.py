@@ -20,8 +20,8 @@ from support.redis_peers import in_event_loop
 from zdynamo.client import Client
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.security.tokens import credentials_of
-from zdynamo.gateways.redis.commands import Entry, Operation, State
-from zdynamo.gateways.redis.database.batches import apply_all
+from zdynamo.gateways.redis.commands import Entry, Operation, States
+from zdynamo.gateways.redis.database.batches import apply_in_turns
 from zdynamo.gateways.redis.database.executor import QUEUED_MAX
 from zdynamo.gateways.redis.replies import OK, CommandError
 from zdynamo.gateways.shared.log import ProcessLog
@@ -272,9 +272,9 @@ SCRIPT = Script(b"k", (b"APPEND", b"k", b"s"), True)
 async def test_a_batch_with_a_script_runs_again_after_a_conflict(relay: Relay, native: Client) -> None:
     states = []
 
-    async def run_batch(state: State, batch: Sequence[Operation], now_ms: int) -> Any:
-        states.append(state)
-        return apply_all(state, batch, now_ms)
+    async def run_batch(before: States, batch: Sequence[Operation], now_ms: int) -> Any:
+        states.append(before[b"k"])
+        return await apply_in_turns(before, batch, now_ms)
 
     relay.before_first_write(lambda: native.put("k", b"other", bucket="redis0"))
     async with caller_of(relay, run_batch=run_batch) as caller:

@@ -10,14 +10,8 @@ from support.redis_peers import in_event_loop
 
 from zdynamo.common.system.monotonic import now_ms
 from zdynamo.gateways.redis.database.batches import apply_all, apply_in_turns
-from zdynamo.gateways.redis.database.key_queue import (
-    BATCH_OPERATIONS_MAX,
-    BATCH_WORK_BYTES_MAX,
-    JOB_OPERATIONS_MAX,
-    WRITE_RESERVE,
-    Job,
-    KeyQueue,
-)
+from zdynamo.gateways.redis.database.context import JOB_OPERATIONS_MAX, WRITE_RESERVE
+from zdynamo.gateways.redis.database.key_queue import BATCH_OPERATIONS_MAX, BATCH_WORK_BYTES_MAX, Job, KeyQueue
 from zdynamo.gateways.redis.database.requests import Target
 from zdynamo.gateways.redis.database.streaks import KEYS_MAX, STREAK_MAX, Streaks
 
@@ -35,7 +29,7 @@ def job(command: str, time_left: float) -> Job:
     """Return a job that has waited until this fraction of its timeout is left."""
     (operation,) = operations(command)
     future = asyncio.get_running_loop().create_future()
-    return Job([operation], None, future, now_ms() + int(time_left * TIMEOUT_MS), operation.writes)
+    return Job([operation], None, future, now_ms() + int(time_left * TIMEOUT_MS), writes=operation.writes)
 
 
 @in_event_loop
@@ -143,7 +137,7 @@ async def test_other_keys_are_served_while_a_long_block_is_applied(relay: Relay,
 
 @in_event_loop
 async def test_a_long_block_can_be_cancelled_between_turns() -> None:
-    task = asyncio.create_task(apply_in_turns(None, operations(*["INCR k"] * 3), 0, turn_ms=0))
+    task = asyncio.create_task(apply_in_turns({b"k": None}, operations(*["INCR k"] * 3), 0, turn_ms=0))
     await asyncio.sleep(0)
 
     assert task.cancel()
@@ -154,7 +148,7 @@ async def test_a_block_that_leaves_too_little_time_for_its_write_fails_alone(rel
     async def run_batch(*arguments: Any) -> Any:
         (queue,) = caller.database._context.queues.values()
         queue._batch[0].due_ms = now_ms() + int(WRITE_RESERVE * TIMEOUT_MS)
-        return apply_all(*arguments)
+        return await apply_in_turns(*arguments)
 
     async with caller_of(relay, timeout_ms=TIMEOUT_MS, run_batch=run_batch) as caller:
         block = ["RPUSH k a"] * (JOB_OPERATIONS_MAX + 1)

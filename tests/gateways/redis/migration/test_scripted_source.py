@@ -125,10 +125,10 @@ def test_the_check_lists_only_commands_that_an_application_would_miss():
     assert list(unsupported_commands(calls).items()) == [("xinfo|stream", 2), ("subscribe", 1)]
 
 
-def test_the_check_lists_the_commands_that_are_refused_by_default():
-    refused = {"mset": 3, "rename": 2, "renamenx": 1}
+def test_the_check_accepts_the_writes_of_several_keys():
+    calls = dict.fromkeys(["mset", "rename", "renamenx", "copy", "lmove", "zunionstore", "del", "blmove"], 1)
 
-    assert unsupported_commands(refused | {"mget": 1, "del": 1, "multi": 1}) == refused
+    assert unsupported_commands(calls) == {"blmove": 1}
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support.lua import AT_LIMIT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, in_uvloop, lua_process
+from support.lua import AT_LIMIT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, in_uvloop, lua_process, run_on_key
 from support.redis_gateway import redis_cluster, redis_gateway
 from support.redis_transcripts import notation_of
 
@@ -17,8 +17,8 @@ from zdynamo.gateways.redis.scripting.source import SOURCE_BYTES_MAX, sha_of
 @in_uvloop
 async def test_a_script_at_the_time_limit_writes_nothing_and_all_other_scripts_run_once():
     async with lua_process() as process:
-        batch = process.run(None, [INCREMENT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, INCREMENT], 0)
-        others = [process.run(Entry(number), [INCREMENT], 0) for number in range(2 * REQUESTS_MAX)]
+        batch = run_on_key(process, None, [INCREMENT, ENDLESS, INCREMENT, SLOW_C_FUNCTION, INCREMENT], 0)
+        others = [run_on_key(process, Entry(number), [INCREMENT], 0) for number in range(2 * REQUESTS_MAX)]
 
         result, *results = await asyncio.gather(batch, *others)
 

@@ -9,7 +9,7 @@ import sys
 import psutil
 import pytest
 from support.clusters import eventually
-from support.lua import AT_LIMIT, ENDLESS, INCREMENT, call, in_uvloop, lua_process
+from support.lua import AT_LIMIT, ENDLESS, INCREMENT, call, in_uvloop, lua_process, run_on_key
 
 from zdynamo.gateways.redis.commands import DELETED, Entry
 from zdynamo.gateways.redis.replies import CommandError
@@ -31,14 +31,14 @@ async def test_the_process_starts_on_demand_without_secrets_and_ends_on_close(mo
     async with lua_process() as process:
         assert process.pid is None
 
-        await process.run(None, [INCREMENT], 0)
+        await run_on_key(process, None, [INCREMENT], 0)
 
         child = psutil.Process(process.pid)
         assert "secret" not in child.environ().values()
         assert child.num_fds() == 3
     assert not child.is_running()
     with pytest.raises(CommandError, match="TRYAGAIN"):
-        await process.run(None, [INCREMENT], 0)
+        await run_on_key(process, None, [INCREMENT], 0)
 
 
 @in_uvloop
@@ -49,22 +49,25 @@ async def test_every_kind_of_entry_returns_unchanged_and_is_a_new_object_only_af
 
     async with lua_process() as process:
         for entry in entries:
-            assert (await process.run(entry, [read], 0))[0] is entry
-            touched, replies = await process.run(entry, [touch, read], 0)
+            assert (await run_on_key(process, entry, [read], 0))[0] is entry
+            touched, replies = await run_on_key(process, entry, [touch, read], 0)
             assert (touched, type(touched.value), replies) == (entry, type(entry.value), [1, 1])
             assert touched is not entry
-        assert await process.run(entries[0], [call("redis.call('DEL', KEYS[1])"), read], 1) == (DELETED, [None, 0])
+        assert await run_on_key(process, entries[0], [call("redis.call('DEL', KEYS[1])"), read], 1) == (
+            DELETED,
+            [None, 0],
+        )
 
 
 @in_uvloop
 async def test_a_killed_process_is_replaced_and_a_script_fails_only_after_two_exits():
     async with lua_process(cpu_limit_s=200) as process:
-        await process.run(None, [INCREMENT], 0)
+        await run_on_key(process, None, [INCREMENT], 0)
         os.kill(process.pid, signal.SIGKILL)
-        assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
+        assert await run_on_key(process, None, [INCREMENT], 0) == (Entry(1), [1])
 
         first = process.pid
-        batch = asyncio.create_task(process.run(None, [ENDLESS, INCREMENT], 0))
+        batch = asyncio.create_task(run_on_key(process, None, [ENDLESS, INCREMENT], 0))
         os.kill(first, signal.SIGKILL)
         os.kill(await started(process, other_than=first), signal.SIGKILL)
         state, (failure, number) = await batch
@@ -78,7 +81,9 @@ async def test_the_process_is_replaced_while_large_requests_are_unsent():
     large = Entry(bytes(2**20))
     length = call("return redis.call('STRLEN', KEYS[1])")
     async with lua_process() as process:
-        results = await asyncio.gather(*(process.run(large, [each], 0) for each in (length, ENDLESS, length, length)))
+        results = await asyncio.gather(
+            *(run_on_key(process, large, [each], 0) for each in (length, ENDLESS, length, length))
+        )
 
     assert [replies for _, replies in results] == [[2**20], [AT_LIMIT], [2**20], [2**20]]
 
@@ -86,17 +91,17 @@ async def test_the_process_is_replaced_while_large_requests_are_unsent():
 @in_uvloop
 async def test_the_response_to_a_cancelled_call_reaches_no_other_caller():
     async with lua_process() as process:
-        cancelled = asyncio.create_task(process.run(Entry(10), [INCREMENT], 0))
+        cancelled = asyncio.create_task(run_on_key(process, Entry(10), [INCREMENT], 0))
         await started(process)
         cancelled.cancel()
 
-        assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
+        assert await run_on_key(process, None, [INCREMENT], 0) == (Entry(1), [1])
 
 
 @in_uvloop
 async def test_a_script_does_not_start_after_its_deadline():
     async with lua_process(timeout_ms=-1) as process:
-        assert await process.run(None, [ENDLESS], 0) == (None, [OVERDUE])
+        assert await run_on_key(process, None, [ENDLESS], 0) == (None, [OVERDUE])
 
 
 @in_uvloop
@@ -104,15 +109,15 @@ async def test_a_process_that_cannot_start_fails_only_the_waiting_scripts(monkey
     async with lua_process() as process:
         with monkeypatch.context() as patch, pytest.raises(CommandError, match="TRYAGAIN the gateway cannot start"):
             patch.setattr(sys, "executable", str(tmp_path / "missing"))
-            await process.run(None, [INCREMENT], 0)
+            await run_on_key(process, None, [INCREMENT], 0)
 
-        assert await process.run(None, [INCREMENT], 0) == (Entry(1), [1])
+        assert await run_on_key(process, None, [INCREMENT], 0) == (Entry(1), [1])
 
 
 @in_uvloop
 async def test_closing_fails_a_running_script():
     async with lua_process(cpu_limit_s=200) as process:
-        running = asyncio.create_task(process.run(None, [ENDLESS], 0))
+        running = asyncio.create_task(run_on_key(process, None, [ENDLESS], 0))
         await started(process)
 
     with pytest.raises(CommandError, match="TRYAGAIN"):
@@ -130,7 +135,7 @@ from zdynamo.gateways.redis.scripting.source import parse_script
 
 async def main():
     process = LuaProcess(log := ProcessLog("redis"), Refusals(log, Metrics()), timeout_ms=200_000)
-    await process.run(None, [Call(parse_script(b"return 1"))], 0)
+    await process.run({}, [Call(parse_script(b"return 1"))], 0)
     print(process.pid, flush=True)
     await asyncio.Event().wait()
 
@@ -160,6 +165,6 @@ async def test_requests_beyond_the_limit_run_when_earlier_ones_finish(monkeypatc
     monkeypatch.setattr("zdynamo.gateways.redis.scripting.process.REQUESTS_MAX", 1)
 
     async with lua_process() as process:
-        results = await asyncio.gather(*(process.run(None, [INCREMENT], 0) for _ in range(3)))
+        results = await asyncio.gather(*(run_on_key(process, None, [INCREMENT], 0) for _ in range(3)))
 
     assert results == [(Entry(1), [1])] * 3

@@ -25,7 +25,9 @@ ALLOWED = """ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math n
 
 
 def execute(source, *values, state=BEFORE, keys=(b"key",)):
-    return run_script(Call(parse_script(source.encode()), keys, values, time_us=NOW_MS * 1000 + 7), state, NOW_MS)
+    call = Call(parse_script(source.encode()), keys, values, time_us=NOW_MS * 1000 + 7)
+    states, result, restrictions = run_script(call, dict.fromkeys(keys, state), NOW_MS)
+    return states.get(b"key", state), result, restrictions
 
 
 def run(source, *values, **options):
@@ -72,7 +74,7 @@ def test_no_python_object_is_reachable_from_the_globals_or_from_an_error():
 def test_a_script_can_neither_create_nor_be_bytecode():
     bytecode = LuaRuntime(encoding=None).eval("string.dump(function() return 1 end)")
 
-    _, refused, _ = run_script(Call(parse_script(bytecode)), None, NOW_MS)
+    _, refused, _ = run_script(Call(parse_script(bytecode)), {}, NOW_MS)
 
     assert refused.text.startswith(b"ERR Error compiling script")
     assert reply("return ('').dump(function() end)").text.startswith(b"ERR the script wrote nothing")
@@ -111,14 +113,14 @@ def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
     ("source", "error"),
     [
         ("redis.call('GET', 'other')", UNDECLARED_KEY),
-        ("redis.call('GET', '')", UNDECLARED_KEY),
+        ("redis.call('GET', '')", "ERR the key is empty"),
         ("redis.call('DEL', KEYS[1], 'other')", UNDECLARED_KEY),
         ("KEYS[1] = 'other' redis.call('GET', KEYS[1])", UNDECLARED_KEY),
         ("redis.pcall('GET', 'other') return 1", UNDECLARED_KEY),
         ("pcall(redis.call, 'MSET', KEYS[1], 1, 'other', 2) return 1", UNDECLARED_KEY),
         ("pcall(redis.call, 'keys', '*') return 1", "ERR the script wrote nothing, because KEYS uses all keys"),
         ("redis.call('XLEN', KEYS[1])", "ERR Unknown Redis command called from script: xlen"),
-        ("redis.call('RENAME', KEYS[1], KEYS[1])", "ERR This Redis command is not allowed from script: rename"),
+        ("redis.call('RENAME', KEYS[1], 'other')", UNDECLARED_KEY),
         ("cjson.encode_sparse_array(true)", "ERR the script wrote nothing, because cjson.encode_sparse_array is not"),
         ("redis.call('SELECT', 1)", "ERR This Redis command is not allowed from script"),
         ("return struct.pack('b', 1)", "ERR the script wrote nothing, because struct is not supported"),
@@ -209,7 +211,7 @@ def test_scripts_give_the_replies_that_redis_has_given():
         except CommandError as error:
             return f"--> {notation_of(error.reply)}"
         call = Call(script, (b"key",), (b"7", b"\xff\0"), time_us=NOW_MS * 1000)
-        _, result, _ = run_script(call, None, NOW_MS)
+        _, result, _ = run_script(call, {b"key": None}, NOW_MS)
         return f"--> {notation_of(decode_reply(encode_reply(result)))}"
 
     lines = Path(__file__).with_name("scripts.txt").read_text(encoding="utf-8").splitlines()

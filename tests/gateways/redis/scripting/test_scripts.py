@@ -75,10 +75,9 @@ def test_a_stored_script_expires_and_is_verified_when_it_is_read(cluster, client
     assert code_of(clients[1].call("EVALSHA", sha, 0)) == "NOSCRIPT"
 
 
-def test_several_keys_an_empty_key_and_a_long_source_are_refused(clients):
+def test_an_empty_key_and_a_long_source_are_refused(clients):
     client = clients[0]
 
-    assert code_of(client.call("EVAL", INCREMENT, 2, "refused", "other")) == "CROSSSLOT"
     assert client.call("EVAL", INCREMENT, 1, "").text.startswith(b"ERR the key is empty")
     assert b"65537 bytes" in client.call("EVAL", INCREMENT.ljust(SOURCE_BYTES_MAX + 1), 1, "refused").text
     assert b"65537 bytes" in client.call("SCRIPT", "LOAD", INCREMENT.ljust(SOURCE_BYTES_MAX + 1)).text

@@ -24,16 +24,3 @@ def gateway(cluster: InProcessCluster) -> Iterator[RunningGateway]:
 def client(gateway: RunningGateway) -> Iterator[RedisClient]:
     with gateway.connect() as connected:
         yield connected
-
-
-@pytest.fixture(scope="module")
-def lenient_gateway(cluster: InProcessCluster) -> Iterator[RunningGateway]:
-    with redis_gateway(cluster, strict=False) as running:
-        yield running
-
-
-@pytest.fixture
-def lenient(lenient_gateway: RunningGateway) -> Iterator[RedisClient]:
-    """A client of a gateway that allows writes of several keys."""
-    with lenient_gateway.connect() as connected:
-        yield connected

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from structlog.testing import capture_logs
-from support.redis_gateway import code_of, request
+from support.redis_gateway import as_received, code_of, request
 from support.redis_peers import Peer, in_event_loop, unbound_server, until
 
 from zdynamo.gateways.redis.replies import OK, Error
@@ -99,7 +99,7 @@ async def test_an_abandoned_request_in_a_full_process_gets_an_error_and_frees_it
         wait_without_progress(waiting, STUCK_S)
         waiting.send(ECHO[-1:])
 
-        assert (await abandoned.replies(), abandoned.has_eof) == ([NO_MEMORY], True)
+        assert (await abandoned.replies(), abandoned.has_eof) == ([as_received(NO_MEMORY)], True)
         assert await waiting.replies() == [VALUE]
 
 
@@ -116,20 +116,24 @@ async def test_a_full_process_refuses_further_large_replies_to_a_slow_reader(clu
         await until(lambda: peer.pipeline.is_idle)
         peer.connection.resume_writing()
 
-        assert await peer.replies() == [VALUE, VALUE, NO_MEMORY, NO_MEMORY]
+        assert await peer.replies() == [VALUE, VALUE, as_received(NO_MEMORY), as_received(NO_MEMORY)]
 
 
 @in_event_loop
-async def test_a_full_process_stops_gathering_a_large_reply(cluster: InProcessCluster) -> None:
+async def test_a_full_process_stops_gathering_a_large_reply(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("zdynamo.gateways.redis.database.transactions.PROCESS_READ_BYTES_MAX", 2 * MIB)
     async with unbound_server(cluster) as server:
-        server.gateway.buffers = BufferBudget(bytes_max=MIB // 2)
         peer = Peer(server)
         peer.send(*(request("SET", f"large{number}", VALUE) for number in (1, 2, 3)))
         assert await peer.replies() == [OK] * 3
 
         peer.send("MGET large1 large2 large3", "PING")
+        refused, pong = await peer.replies()
+        peer.send("EXISTS large1 absent")
 
-        assert await peer.replies() == [NO_MEMORY, PONG]
+        assert (code_of(refused), pong, await peer.replies()) == ("TRYAGAIN", PONG, [1])
 
 
 @in_event_loop
@@ -213,9 +217,9 @@ async def test_the_end_of_input_closes_after_all_complete_requests_are_answered(
 
 @in_event_loop
 async def test_a_lost_connection_completes_a_started_command_and_drops_later_ones(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         peer = Peer(server)
-        peer.send("MSET " + " ".join(f"lost{index} 1" for index in range(WINDOW + 1)), "SET later 1")
+        peer.send("MSET " + " ".join(f"lost{index} 1" for index in range(WINDOW + 1)), "PING", "SET later 1")
 
         peer.is_closed = True
         peer.connection.connection_lost(None)
@@ -238,22 +242,22 @@ async def test_shutdown_finishes_the_commands_in_progress_and_refuses_the_others
         busy.send("INCR shutdown", b"*2\r\n")
 
         assert idle.is_closed
-        assert await busy.replies() == [1, PONG, SHUTTING_DOWN, SHUTTING_DOWN, SHUTTING_DOWN]
+        assert await busy.replies() == [1, PONG, *[as_received(SHUTTING_DOWN)] * 3]
         assert busy.has_eof
 
 
 @in_event_loop
 async def test_interrupted_commands_report_whether_they_may_have_written(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         data, flushing = Peer(server), Peer(server)
-        data.send("GET a", "SET interrupted 1", "FLUSHDB", "SET later 1")
+        data.send("GET a", "SET a 1", "SET waiting 1", "FLUSHDB", "SET later 1")
         flushing.send("SELECT 9", "FLUSHDB")
 
         for peer in (data, flushing):
             peer.connection.shut_down()
             peer.connection.interrupt()
 
-        assert [*map(code_of, await data.replies())] == ["TRYAGAIN", "UNKNOWN", "TRYAGAIN", "TRYAGAIN"]
+        assert [*map(code_of, await data.replies())] == ["TRYAGAIN", "UNKNOWN", *["TRYAGAIN"] * 3]
         assert code_of((await flushing.replies())[1]) == "UNKNOWN"
         await until(lambda: not data.pipeline.caller.running)
         await asyncio.sleep(0)

@@ -59,7 +59,7 @@ def test_a_keyless_command_has_the_expected_reply(client: RedisClient, line: str
         ("CONFIG SET save ''", "ERR unknown subcommand 'SET'. Try CONFIG HELP."),
         ("COMMAND", "ERR unknown command 'COMMAND', with args beginning with: "),
         ("client|id", "ERR unknown command 'client|id', with args beginning with: "),
-        ('Copy a "b\\r\\n+OK"', "ERR unknown command 'Copy', with args beginning with: 'a' 'b  +OK' "),
+        ('Dump a "b\\r\\n+OK"', "ERR unknown command 'Dump', with args beginning with: 'a' 'b  +OK' "),
     ],
 )
 def test_an_error_leaves_the_connection_unchanged(client: RedisClient, line: str, error: str) -> None:

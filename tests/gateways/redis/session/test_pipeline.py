@@ -5,18 +5,18 @@ import random
 
 import pytest
 from structlog.testing import capture_logs
-from support.redis_gateway import TIMEOUT_MS, code_of, redis_cluster, replies_in, request
+from support.redis_gateway import TIMEOUT_MS, as_received, code_of, redis_cluster, replies_in, request
 from support.redis_peers import Peer, in_event_loop, unbound_server
 
-from zdynamo.gateways.redis.replies import OK, QUEUED, Error
+from zdynamo.gateways.redis.replies import OK, QUEUED
 from zdynamo.gateways.redis.resp import REPLY_BYTES_MAX
-from zdynamo.gateways.redis.session.fanout import TOO_LARGE
 from zdynamo.gateways.redis.session.keyless import PONG
 from zdynamo.gateways.redis.session.pipeline import (
     EXTRA_JOBS_MAX,
     INTERNAL_ERROR,
     SKIPPED,
     STALE,
+    TOO_LARGE,
     TURN_REQUESTS_MAX,
     WINDOW,
 )
@@ -27,39 +27,28 @@ MIB = 2**20
 
 
 @in_event_loop
-async def test_commands_run_concurrently_up_to_the_window_and_in_order_per_key(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster, strict=False) as server:
+async def test_commands_on_one_key_run_together_up_to_the_window(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
         peer = Peer(server)
 
-        peer.send(*(f"INCR order{index % 3}" for index in range(WINDOW + 50)))
+        peer.send(*["INCR order"] * (WINDOW + 50))
 
         assert peer.pipeline.caller.running == WINDOW
-        assert await peer.replies() == [index // 3 + 1 for index in range(WINDOW + 50)]
-
-
-@in_event_loop
-async def test_a_later_command_does_not_overtake_the_waiting_part_of_an_mset(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster, strict=False) as server:
-        peer = Peer(server)
-
-        peer.send("MSET " + " ".join(f"part{index} 1" for index in range(WINDOW + 1)), f"INCR part{WINDOW}")
-
-        assert peer.pipeline.caller.running == WINDOW
-        assert await peer.replies() == [OK, 2]
+        assert await peer.replies() == list(range(1, WINDOW + 51))
 
 
 @pytest.mark.parametrize(
     ("between", "running"),
-    [(["PING"], 1), (["DBSIZE"], 1), (["WATCH c"], 1), (["NOTHING"], 2), (["MULTI", "GET c", "EXEC"], 3)],
+    [(["PING"], 1), (["DBSIZE"], 1), (["WATCH c"], 1), (["NOTHING"], 2), (["MULTI", "GET a", "EXEC"], 3)],
 )
 @in_event_loop
 async def test_only_keyless_commands_and_watch_are_barriers(
     cluster: InProcessCluster, between: list[str], running: int
 ) -> None:
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         peer = Peer(server)
 
-        peer.send("GET a", *between, "GET b")
+        peer.send("GET a", *between, "GET a")
 
         assert (peer.pipeline.caller.running, peer.received) == (running, b"")
         assert len(await peer.replies()) == len(between) + 2
@@ -99,10 +88,9 @@ async def test_commands_are_counted_by_name_and_outcome(cluster: InProcessCluste
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("strict", [False, True])
 @in_event_loop
-async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: InProcessCluster, strict: bool) -> None:
-    async with unbound_server(cluster, strict=strict) as server:
+async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: InProcessCluster) -> None:
+    async with unbound_server(cluster) as server:
         now_ms = 0
         server.gateway.stalls = StallDetector(lambda: now_ms)
         watcher = asyncio.create_task(server.gateway.stalls.watch(server.gateway.log))
@@ -111,10 +99,10 @@ async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: 
         waiting.send("GET stale", "PING", "SET stale 1")
 
         now_ms += TIMEOUT_MS
-        last = Error(SKIPPED.encode()) if strict else STALE
+        stale, skipped = as_received(STALE), as_received(SKIPPED)
         late.send("GET stale", "SET stale 1", "MULTI", "SET stale 1", "EXEC", "FLUSHDB", "EVAL 'return 1' 1 stale")
-        assert await waiting.replies() == [None, PONG, STALE]
-        assert await late.replies() == [None, STALE, OK, QUEUED, STALE, STALE, last]
+        assert await waiting.replies() == [None, PONG, stale]
+        assert await late.replies() == [None, stale, OK, QUEUED, stale, skipped, skipped]
 
         for _ in range(4):
             now_ms += 500
@@ -124,30 +112,11 @@ async def test_writes_that_may_have_waited_through_a_pause_are_refused(cluster: 
         watcher.cancel()
 
 
-@in_event_loop
-async def test_a_command_that_was_partly_written_has_an_unknown_outcome(cluster: InProcessCluster) -> None:
-    async with unbound_server(cluster, strict=False) as server:
-        now_ms = 0
-        server.gateway.stalls = StallDetector(lambda: now_ms)
-        watcher = asyncio.create_task(server.gateway.stalls.watch(server.gateway.log))
-        peer = Peer(server)
-        await asyncio.sleep(0)
-        peer.send("MSET " + " ".join(f"partly{index} 1" for index in range(WINDOW + 1)))
-
-        now_ms += TIMEOUT_MS  # The pause makes the last part fail.
-        peer.send(f"MGET partly0 partly{WINDOW}")
-
-        mset, values = await peer.replies()
-        assert (code_of(mset), values) == ("UNKNOWN", [b"1", None])
-        watcher.cancel()
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("strict", [False, True])
 @in_event_loop
-async def test_an_outage_gives_one_error_per_command_and_never_nil(strict: bool) -> None:
+async def test_an_outage_gives_one_error_per_command_and_never_nil() -> None:
     with redis_cluster() as cluster:
-        async with unbound_server(cluster, timeout_ms=50, strict=strict) as server:
+        async with unbound_server(cluster, timeout_ms=50) as server:
             cluster.stop("a")
             peer = Peer(server)
 
@@ -163,13 +132,13 @@ async def test_an_outage_gives_one_error_per_command_and_never_nil(strict: bool)
 @in_event_loop
 async def test_one_oversized_key_prevents_the_writes_to_the_other_keys(cluster: InProcessCluster) -> None:
     long = "k" * 4097
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         peer = Peer(server)
 
         peer.send(f"MSET short 1 {long} 1", "MULTI", "SET short 1", f"SET {long} 1", "EXEC", "GET short")
 
         mset, *_, block, value = await peer.replies()
-        assert mset.text == block.text == b"ERR the key has 4097 bytes: use 1 to 4096"
+        assert mset.text == block.text == b"ERR in operation 1, the key has 4097 bytes: use 1 to 4096"
         assert value is None
 
 
@@ -177,13 +146,13 @@ async def test_one_oversized_key_prevents_the_writes_to_the_other_keys(cluster: 
 @in_event_loop
 async def test_an_oversized_reply_becomes_an_error_that_reveals_a_write(cluster: InProcessCluster) -> None:
     mget = "MGET" + " large" * (REPLY_BYTES_MAX // MIB)
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         peer = Peer(server)
 
         peer.send(request("SET", "large", bytes(MIB)), mget, f"{mget} other", "MULTI", "INCR wrote", mget, "EXEC")
 
         *replies, block = await peer.replies()
-        assert replies == [OK, *[Error(TOO_LARGE.text)] * 2, OK, QUEUED, QUEUED]
+        assert replies == [OK, *[as_received(TOO_LARGE)] * 2, OK, QUEUED, QUEUED]
         assert code_of(block) == "UNKNOWN"
 
 
@@ -195,25 +164,23 @@ async def test_a_bug_fails_one_command_and_is_logged(cluster: InProcessCluster) 
 
         with capture_logs() as logs:
             peer.send("GET a", "WATCH a", "PING")
-            assert await peer.replies() == [INTERNAL_ERROR, INTERNAL_ERROR, PONG]
+            assert await peer.replies() == [as_received(INTERNAL_ERROR)] * 2 + [PONG]
 
         assert [each["error"] for each in logs if "traceback" in each] == ["IndexError"] * 2
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("strict", [False, pytest.param(True, marks=pytest.mark.slow)])
 @in_event_loop
-async def test_random_commands_each_get_one_reply_and_release_their_memory(
-    cluster: InProcessCluster, strict: bool
-) -> None:
+async def test_random_commands_each_get_one_reply_and_release_their_memory(cluster: InProcessCluster) -> None:
     chance = random.Random(1)
-    names = "MULTI EXEC EXEC DISCARD WATCH UNWATCH GET SET MGET MSET DEL INCR HELLO AUTH SELECT CLIENT CONFIG INFO NO"
+    names = """MULTI EXEC EXEC DISCARD WATCH UNWATCH GET SET MGET MSET DEL RENAME INCR HELLO AUTH SELECT CLIENT CONFIG
+        INFO NO"""
     words = ["a", "b", "''", "1", "3", "GET", "ID", "SETNAME", "AUTH", "*"]
     lines = [
         " ".join([name, *chance.choices(words, k=chance.randrange(4))])
         for name in chance.choices(names.split(), k=1500)
     ]
-    async with unbound_server(cluster, strict=strict) as server:
+    async with unbound_server(cluster) as server:
         peer = Peer(server)
 
         with capture_logs() as logs:
@@ -225,17 +192,17 @@ async def test_random_commands_each_get_one_reply_and_release_their_memory(
         assert server.gateway.buffers.used_bytes == 0
 
 
-@pytest.mark.parametrize(("command", "extra"), [("SCARD k", 10), ("SCARD k{}", 0), ("SMEMBERS k", 0)])
+@pytest.mark.parametrize(("command", "extra"), [("SCARD k", 10), ("SMEMBERS k", 0)])
 @in_event_loop
 async def test_only_light_commands_in_a_streak_exceed_the_window(cluster, command, extra):
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         others = server.gateway.extra_jobs = EXTRA_JOBS_MAX - 10
         peer = Peer(server)
         peer.send(*["SCARD k"] * 20)
         assert server.gateway.extra_jobs == others
         await peer.replies()
 
-        peer.send(*map(command.format, range(WINDOW + 20)))
+        peer.send(*[command] * (WINDOW + 20))
 
         assert peer.pipeline.caller.running == WINDOW + extra
         assert len(await peer.replies()) == WINDOW + 20

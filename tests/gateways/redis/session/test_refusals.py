@@ -22,11 +22,11 @@ async def test_each_kind_of_refusal_is_logged_once_and_always_counted(cluster):
     with capture_logs() as logs:
         async with unbound_server(cluster) as server:
             peer = Peer(server)
-            peer.send("WATCH secret other", "UNWATCH", "EVAL secret 2 secret other", "EVAL secret 2 a b", "GET ''")
+            peer.send("WATCH secret ''", "UNWATCH", "COPY secret other DB 1", "COPY a b DB 2", "GET ''")
             peer.send("MULTI", request("SADD", "secret", bytes(COLLECTION_BYTES_MAX)), "EXEC", "TYPE " + "secret" * 999)
             await peer.replies()
 
-    expected = [("eval", "CROSSSLOT"), ("exec", "ERR"), ("get", "ERR"), ("type", "ERR"), ("watch", "CROSSSLOT")]
+    expected = [("copy", "ERR"), ("exec", "ERR"), ("get", "ERR"), ("type", "ERR"), ("watch", "ERR")]
     assert sorted(refusals_in(logs)) == expected
     assert server.gateway.metrics.refusals == 6
 

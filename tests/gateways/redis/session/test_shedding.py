@@ -50,7 +50,7 @@ async def test_a_full_client_finishes_a_read_modify_write_but_refuses_new_comman
 
 def pipelining(server, prefix, count=RUNNING_MIN):
     peer = Peer(server)
-    peer.send(*(f"SET {prefix}-{number} 1" for number in range(count)))
+    peer.send(*[f"SET {prefix} 1"] * count)
     return peer
 
 
@@ -62,7 +62,7 @@ def pass_time(server):
 @pytest.mark.parametrize("is_reset", [False, True])
 @in_event_loop
 async def test_a_retry_storm_sheds_new_pipelines_whole_but_no_single_command(cluster, is_reset):
-    async with unbound_server(cluster, strict=False) as server:
+    async with unbound_server(cluster) as server:
         older = Peer(server)
         for _ in range(STORM_CALLERS + 1):
             pass_time(server)

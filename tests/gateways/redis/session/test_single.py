@@ -5,7 +5,7 @@ import random
 import re
 
 import pytest
-from support.redis_gateway import TIMEOUT_MS, code_of, request
+from support.redis_gateway import TIMEOUT_MS, as_received, code_of, request
 from support.redis_peers import Peer, in_event_loop, unbound_server, until
 from support.redis_requests import Episode
 
@@ -39,7 +39,7 @@ async def test_single_and_queued_commands_give_the_same_replies_and_values(
             values = [await server.gateway.client.get(key, bucket=bucket) for key in episode.keys]
             return [(value.siblings, value.expires_ms > 0) for value in values]
 
-        for words in [episode.request() for _ in range(40)]:
+        for words in [episode.request() for _ in range(70)]:
             if words[0].lower() == b"zrandmember":  # Its reply is random.
                 continue
             alone.send(request(*words))
@@ -80,7 +80,7 @@ async def test_a_single_write_is_refused_after_a_pause(cluster: InProcessCluster
         now_ms += TIMEOUT_MS
         peer.send(request("SET", "paused", 1))
 
-        assert await peer.replies() == [STALE]
+        assert await peer.replies() == [as_received(STALE)]
         watcher.cancel()
 
 
@@ -109,7 +109,7 @@ async def test_a_single_command_is_answered_before_its_connection_closes(cluster
         refused.send(request("GET", "late"))
         await until(lambda: ending.is_closed and refused.is_closed)
 
-        assert (await ending.replies(), await refused.replies()) == ([OK], [None, SHUTTING_DOWN])
+        assert (await ending.replies(), await refused.replies()) == ([OK], [None, as_received(SHUTTING_DOWN)])
 
 
 def is_taken(server, *words: bytes) -> bool:

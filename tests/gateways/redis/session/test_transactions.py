@@ -3,8 +3,7 @@
 import hashlib
 
 import pytest
-from structlog.testing import capture_logs
-from support.redis_gateway import RedisClient, RunningGateway, code_of, redis_gateway
+from support.redis_gateway import RedisClient, RunningGateway, code_of
 from support.redis_peers import Peer, in_event_loop, unbound_server, until
 
 from zdynamo.core.settings import NodeLimits
@@ -12,6 +11,7 @@ from zdynamo.gateways.redis.replies import NULL_ARRAY, OK, QUEUED, Error
 from zdynamo.gateways.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.gateways.redis.session.keyless import PONG
 from zdynamo.gateways.redis.session.transactions import UNWATCHED
+from zdynamo.protocol.transactions import TRANSACTION_KEYS_MAX
 from zdynamo.testkit.cluster import InProcessCluster
 
 ABORTED = Error(b"EXECABORT Transaction discarded because of previous errors.")
@@ -28,11 +28,11 @@ def run_block(client: RedisClient, *lines: str) -> object:
     return reply
 
 
-def test_a_block_returns_its_replies_in_order(lenient: RedisClient) -> None:
-    reply = run_block(lenient, "MSET a 1 b 2", "INCR b", "PING", "MGET b a b", "DEL a a", "GET a")
+def test_a_block_returns_its_replies_in_order(client: RedisClient) -> None:
+    reply = run_block(client, "MSET a 1 b 2", "INCR b", "PING", "MGET b a b", "DEL a a", "GET a")
 
     assert reply == [OK, 3, PONG, [b"3", b"1", b"3"], 1, None]
-    assert run_block(lenient) == []
+    assert run_block(client) == []
 
 
 def test_a_run_time_error_is_one_element_of_the_reply(client: RedisClient, key: str) -> None:
@@ -127,22 +127,34 @@ def test_the_watch_ends_with_unwatch_or_the_block(client: RedisClient, key: str,
     assert run_block(client, f"INCR {key}") == [2]
 
 
-def test_a_connection_can_watch_only_one_key(client: RedisClient) -> None:
-    replies = client.pipeline("WATCH a b", "WATCH a", "WATCH b", "SELECT 1", "WATCH a", "UNWATCH", "WATCH ''")
+def test_a_connection_watches_at_most_as_many_keys_as_a_transaction_has(client: RedisClient) -> None:
+    assert client.call("WATCH", *range(TRANSACTION_KEYS_MAX)) == client.call("WATCH", 0) == OK
 
-    assert [code_of(each) for each in replies if each != OK] == ["CROSSSLOT", "CROSSSLOT", "CROSSSLOT", "ERR"]
+    assert b"at most 1000 keys" in client.call("WATCH", "further").text
 
 
+@pytest.mark.parametrize("block", [["SET {0}x 1"], ["MSET {0}a 1 {0}x 1"], ["GET {0}x"], ["SET {0}x 1", "PING"]])
 @pytest.mark.parametrize(
-    ("before", "line"), [("PING", "MSET {0} 1 {0}2 1"), ("PING", "SET {}2 1"), ("SELECT 1", "SET {} 1")]
+    ("change", "is_aborted"),
+    [
+        ("SET {}a 2", True),
+        ("SET {0}b 1; DEL {0}b", True),
+        ("SELECT 1; SET {}c 1", True),
+        ("SET {}c 1", False),
+        ("SET {}x 0", False),
+    ],
 )
-def test_a_block_after_watch_may_use_only_the_watched_key(
-    client: RedisClient, key: str, before: str, line: str
+def test_a_block_runs_only_if_no_watched_key_of_any_database_has_changed(
+    gateway: RunningGateway, client: RedisClient, key: str, block: list[str], change: str, is_aborted: bool
 ) -> None:
-    client.pipeline(f"WATCH {key}", before)
+    client.pipeline(f"SET {key}a 0", f"WATCH {key}a {key}b", "SELECT 1", f"WATCH {key}c", "SELECT 0")
+    with gateway.connect() as other:
+        other.pipeline(*change.format(key).split("; "))
 
-    assert code_of(run_block(client, line.format(key))) == "CROSSSLOT"
-    assert client.call("EXISTS", key, f"{key}2") == 0
+    reply = run_block(client, *(line.format(key) for line in block))
+
+    assert (reply == NULL_ARRAY) == is_aborted
+    assert (client.call("GET", f"{key}x") == b"1") == ("SET" in block[0] and not is_aborted)
 
 
 @pytest.mark.parametrize(
@@ -158,7 +170,7 @@ def test_a_block_after_watch_may_use_only_the_watched_key(
 def test_a_failed_watch_aborts_the_next_block_unless_the_client_starts_over(
     client: RedisClient, key: str, lines: list[str], is_aborted: bool
 ) -> None:
-    client.call("WATCH", key, "other")
+    client.call("WATCH", key, "")
     client.pipeline(*(line.format(key) for line in lines))
 
     assert run_block(client, f"INCR {key}") == (UNWATCHED if is_aborted else [1])
@@ -169,7 +181,7 @@ async def test_a_watch_that_was_sent_before_the_failure_does_not_hide_it(cluster
     async with unbound_server(cluster) as server:
         peer = Peer(server)
 
-        peer.send(f"WATCH {key}", "WATCH other", f"WATCH {key}", "MULTI", f"INCR {key}", "EXEC")
+        peer.send(f"WATCH {key}", "WATCH ''", f"WATCH {key}", "MULTI", f"INCR {key}", "EXEC")
 
         assert (await peer.replies())[-1] == UNWATCHED
 
@@ -194,8 +206,8 @@ def test_exec_does_nothing_after_a_native_touch(cluster: InProcessCluster, clien
 
 
 def age_watch(peer: Peer, by_ms: int) -> None:
-    session = peer.pipeline.session
-    session.watch = session.watch._replace(read_at_ms=session.watch.read_at_ms - by_ms)
+    watches = peer.pipeline.session.watches
+    watches |= {name: each._replace(read_at_ms=each.read_at_ms - by_ms) for name, each in watches.items()}
 
 
 @pytest.mark.parametrize(("first", "expected"), [("DEL {}", NULL_ARRAY), ("SET {} 1", [2])])
@@ -226,23 +238,12 @@ async def test_the_watch_of_an_absent_key_is_renewed_while_the_key_is_unchanged(
         await unchanged.replies()
         for peer in peers:
             age_watch(peer, 30_000)
-        watches = [peer.pipeline.session.watch for peer in peers]
+        watches = [peer.pipeline.session.watches.copy() for peer in peers]
 
         server._close_slow()
-        await until(lambda: unchanged.pipeline.session.watch is not watches[1])
+        await until(lambda: unchanged.pipeline.session.watches != watches[1])
         age_watch(unchanged, 30_000)
         unchanged.send("MULTI", f"INCR {key}", "EXEC")
 
         assert (await unchanged.replies())[-1] == [1]
-        assert changed.pipeline.session.watch is watches[0]
-
-
-def test_multi_key_blocks_are_counted_and_the_first_is_logged(cluster: InProcessCluster) -> None:
-    with capture_logs() as logs, redis_gateway(cluster, strict=False) as gateway, gateway.connect() as client:
-        run_block(client, "GET secret", "GET secret")
-        run_block(client, "GET secret", "GET b", "GET c")
-        run_block(client, "MGET secret b")
-
-    assert gateway.metrics.multi_key_blocks == 2
-    assert [each["keys"] for each in logs if each["event"] == "redis.multi_key_block"] == [3]
-    assert "secret" not in str(logs)
+        assert changed.pipeline.session.watches == watches[0]

@@ -242,7 +242,6 @@ REDIS_TOTALS = {  # The attribute of `RedisMetrics` and the description, by metr
     "redis_gateways_down": ("gateways_down", "Entries of `redis.gateways` that fail `PING`, summed over processes."),
     "redis_gateway_switches_total": ("gateway_switches", "Changes of the gateway that `SENTINEL` names."),
     "redis_conflicts_total": ("conflicts", "Batches of Redis commands that ran again after a concurrent write."),
-    "redis_multi_key_blocks_total": ("multi_key_blocks", "MULTI blocks that ran on several keys without atomicity."),
     "redis_refusals_total": ("refusals", "Commands, also in scripts, that the gateway lacks or restricts."),
     "redis_abandoned_total": ("abandoned", "Connections that clients closed after waiting in vain for a reply."),
     "redis_shed_total": ("shed", "Commands refused on arrival because of an overload or a retry storm."),

@@ -3,8 +3,8 @@
 A draft tracks its stored size, so the cost of a command follows the number of elements that it touches. A change that
 would exceed the size limit raises Refusal before it modifies anything.
 
-A collection is one value, which a batch decodes and encodes at most once. A key per element would need transactions
-across keys.
+A collection is one value, which a batch decodes and encodes at most once. With a key per element, every
+change would be a transaction.
 """
 
 from bisect import bisect_left, insort

@@ -42,6 +42,7 @@ class Entry(Struct, frozen=True):
 DELETED = Entry(b"", expires_ms=EXPIRED_MS)
 
 State: TypeAlias = Entry | None
+States: TypeAlias = dict[bytes, State]  # By key.
 Arguments: TypeAlias = Sequence[bytes]  # A whole request, starting with the name of the command.
 Result: TypeAlias = tuple[State, Reply]
 
@@ -131,7 +132,7 @@ _decode_entry = msgspec.msgpack.Decoder(_EncodedEntry | None).decode
 
 
 def encode_state(state: State) -> bytes:
-    """Encode a state to pass it to the Lua process or to another key. This is not the stored form."""
+    """Encode a state to pass it to the Lua process. This is not the stored form."""
     if state is None:
         return _encode(None)
     value = Raw(_encode(state.value))

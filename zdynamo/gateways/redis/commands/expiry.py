@@ -5,7 +5,6 @@ from msgspec.structs import replace
 
 from zdynamo.gateways.redis.commands.entry import Arguments, Entry, Result, State
 from zdynamo.gateways.redis.commands.integers import INTEGER_MAX, INTEGER_MIN, parse_integer
-from zdynamo.gateways.redis.commands.moves import TAKE
 from zdynamo.gateways.redis.replies import CommandError
 from zdynamo.protocol.client import TTL_MS_MAX
 from zdynamo.protocol.linearizable import TIME_MS_MAX
@@ -41,9 +40,8 @@ class TimeFormat(Struct, frozen=True):
 EX, PX = TimeFormat(1000, is_relative=True), TimeFormat(1, is_relative=True)
 EXAT, PXAT = TimeFormat(1000, is_relative=False), TimeFormat(1, is_relative=False)
 TIME_OPTIONS = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
-# TAKE waits for the time on behalf of the step after it, which discards a value that has expired. EXPIRETIME can report
-# the end of a duration from its own batch.
-_TIMED_COMMANDS = {b"expireat", b"pexpireat", b"expiretime", b"pexpiretime", b"ttl", b"pttl", TAKE}
+# EXPIRETIME can report the end of a duration from its own batch.
+_TIMED_COMMANDS = {b"expireat", b"pexpireat", b"expiretime", b"pexpiretime", b"ttl", b"pttl"}
 _TIMED_OPTIONS = {b"exat", b"pxat", b"gt", b"lt"}
 _COMMANDS_WITH_OPTIONS = {b"set", b"getex", b"expire", b"pexpire"}
 

@@ -27,7 +27,7 @@ _DECIMAL = re.compile(rb"([+-]?)(?=\.?\d)(\d*+)\.?(\d*+)(?:e([+-]?\d+))?", re.IG
 _HEXADECIMAL = re.compile(rb"([+-]?)0x(?=\.?[\da-f])([\da-f]*+)\.?([\da-f]*+)(?:p([+-]?\d+))?", re.IGNORECASE)
 
 
-def parse_double(text: bytes) -> float:
+def parse_double(text: bytes, error: str = NOT_A_FLOAT) -> float:
     """Parse a score. Raises: CommandError, also if the number is too large or too small for a double."""
     if _INFINITY.fullmatch(text):
         return float(text)
@@ -35,7 +35,7 @@ def parse_double(text: bytes) -> float:
         number = _nearest_double(match)
         if math.isfinite(number) and (number or not (match[2] + match[3]).strip(b"0")):
             return number
-    raise CommandError(NOT_A_FLOAT)
+    raise CommandError(error)
 
 
 def parse_double_leniently(text: bytes, error: str) -> float:

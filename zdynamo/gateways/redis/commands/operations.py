@@ -1,21 +1,27 @@
-"""Splits a request into operations on single keys, and applies operations to the state of their key."""
+"""Splits a request into operations, and applies operations to the states of their keys."""
 
 from collections.abc import Callable, Sequence
 from operator import itemgetter
 
 from msgspec import Struct
 
-from zdynamo.gateways.redis.commands import moves
 from zdynamo.gateways.redis.commands.drafts import Draft
-from zdynamo.gateways.redis.commands.entry import DELETED, Arguments, Result, State, check_size, freeze, thaw
-from zdynamo.gateways.redis.commands.table import COMMANDS, LIGHT_COMMANDS, Command
+from zdynamo.gateways.redis.commands.entry import DELETED, Arguments, Result, State, States, check_size, freeze, thaw
+from zdynamo.gateways.redis.commands.table import (
+    COMMANDS,
+    JOINT_COMMANDS,
+    LIGHT_COMMANDS,
+    SIMPLE_COMMANDS,
+    Command,
+    JointCommand,
+)
 from zdynamo.gateways.redis.replies import CommandError, Error, Refusal, Reply, check_arity
 
 EMPTY_KEY = "ERR the key is empty: use a key of at least one byte"
 LIGHT_ARGUMENTS_MAX = 16  # With more arguments, a command is not light.
 
 _only_reply = itemgetter(0)
-_RUNS = {name: command.run for name, command in COMMANDS.items()} | moves.STEPS
+_RUNS = {name: command.run for name, command in SIMPLE_COMMANDS.items()}
 
 
 class Operation(Struct, frozen=True):
@@ -28,6 +34,17 @@ class Operation(Struct, frozen=True):
     @property
     def is_light(self) -> bool:
         return len(self.arguments) <= LIGHT_ARGUMENTS_MAX and self.arguments[0].lower() in LIGHT_COMMANDS
+
+
+class JointOperation(Operation, frozen=True):
+    """One command that uses its keys together. `key` is the first of them."""
+
+    keys: Arguments
+
+
+def keys_of(operations: Sequence[Operation]) -> dict[bytes, None]:
+    """Return the distinct keys, in the order of their first use."""
+    return {key: None for each in operations for key in (each.keys if isinstance(each, JointOperation) else [each.key])}
 
 
 class Plan(Struct, frozen=True):
@@ -43,13 +60,17 @@ def constant_plan(reply: Reply) -> Plan:
 
 
 def plan(arguments: Arguments) -> Plan:
-    """Split a request by key. Its name, in lower case, must be in `COMMANDS`.
+    """Split a request by key, unless it is a joint command. Its name, in lower case, must be in `COMMANDS`.
 
     Raises:
         CommandError: The arity is wrong, a key is empty, or a value of MSET is too large.
     """
     command = COMMANDS[arguments[0].lower()]
     check_arity(command.name, command.arity, len(arguments))
+    if isinstance(command, JointCommand):
+        if b"" in (keys := command.keys(arguments)):
+            raise Refusal(EMPTY_KEY)
+        return Plan((JointOperation(keys[0], arguments, command.writes, keys),))
     step, combine = command.key_step, command.combine
     # An MSET without its last value stays whole and fails when it is applied, because Redis queues it in a block.
     if combine is None or len(arguments) == 1 + step or (len(arguments) - 1) % step:
@@ -104,7 +125,8 @@ class Workspace:
         try:
             after, reply = _RUNS[name](before, operation.arguments, self._now_ms)
             if after is not before:
-                self._write(after)
+                _check_change(before, after)
+                self.write(after)
         except CommandError as error:
             return error.reply
         return reply
@@ -115,12 +137,47 @@ class Workspace:
             return self._initial
         return DELETED if self._current is None else freeze(self._current)
 
-    def _write(self, state: State) -> None:
-        old_value = self._current.value if self._current else None
-        if state is not None and state.value is not old_value and not isinstance(state.value, Draft):
-            check_size(state.value)
+    def read(self) -> State:
+        """Return the current state, in which a collection is a draft."""
+        self._current = thaw(self._current)
+        return self._current
+
+    def write(self, state: State) -> None:
         self._current = _unless_expired(state, self._now_ms)
         self._has_written = True
+
+
+class Workspaces(dict[bytes, Workspace]):
+    """The workspaces of several keys, by key."""
+
+    def __init__(self, states: States, now_ms: int) -> None:
+        super().__init__({key: Workspace(state, now_ms) for key, state in states.items()})
+
+    def apply(self, operation: Operation) -> Reply:
+        """Do the same as `Workspace.apply`, for any data command."""
+        if not isinstance(operation, JointOperation):
+            return self[operation.key].apply(operation)
+        before = {key: self[key].read() for key in operation.keys}
+        after = before.copy()
+        try:
+            reply = JOINT_COMMANDS[operation.arguments[0].lower()].run(after, operation.arguments)
+            written = [key for key in after if after[key] is not before[key]]
+            for key in written:
+                _check_change(before[key], after[key])
+        except CommandError as error:
+            return error.reply
+        for key in written:
+            self[key].write(after[key])
+        return reply
+
+    def result(self) -> States:
+        return {key: workspace.result() for key, workspace in self.items()}
+
+
+def _check_change(before: State, after: State) -> None:
+    """Raise Refusal if a command has produced a value that is too large. A draft has checked its own size."""
+    if after and not isinstance(after.value, Draft) and not (before and before.value is after.value):
+        check_size(after.value)
 
 
 def apply(operation: Operation, state: State, now_ms: int) -> Result:

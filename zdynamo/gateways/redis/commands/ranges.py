@@ -79,13 +79,13 @@ class Query(Struct):
         return remaining if self.limit < 0 else remaining[: self.limit]
 
 
-def parse_query(words: Arguments, order: Order | None, *, is_reversed: bool) -> Query:
+def parse_query(words: Arguments, order: Order | None, *, is_reversed: bool, allows_scores: bool = True) -> Query:
     """Parse two bounds and the options. BYSCORE, BYLEX and REV are valid only without `order`. Raises: CommandError."""
     may_reverse, with_scores, offset, limit = order is None, False, 0, _NO_LIMIT
     index = 2
     while index < len(words):
         option = words[index].lower()
-        if option == b"withscores":
+        if option == b"withscores" and allows_scores:
             with_scores = True
         elif option == b"limit" and index + 2 < len(words):
             offset, limit = parse_integer(words[index + 1]), parse_integer(words[index + 2])

@@ -13,7 +13,7 @@ def _set_in(state: State) -> SetDraft:
     return collection_in(state, SetDraft)
 
 
-def _ordered(members: set[bytes]) -> list[bytes]:
+def ordered(members: set[bytes]) -> list[bytes]:
     """Sort the members, so that every gateway gives the same reply. Redis lists a small set of integers by value."""
     return sorted(members, key=int) if all(map(is_integer, members)) else sorted(members)
 
@@ -33,11 +33,11 @@ def spop(state: State, arguments: Arguments, now_ms: int) -> Result:
         return state, SetReply([]) if has_count else None
     popped = random.sample(list(members.visit_all()), min(count, len(members)))
     members.remove(popped)
-    return with_collection(state, members), SetReply(_ordered(set(popped))) if has_count else popped[0]
+    return with_collection(state, members), SetReply(ordered(set(popped))) if has_count else popped[0]
 
 
 def smembers(state: State, arguments: Arguments, now_ms: int) -> Result:
-    return state, SetReply(_ordered(_set_in(state).visit_all()))
+    return state, SetReply(ordered(_set_in(state).visit_all()))
 
 
 def sismember(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -52,4 +52,4 @@ def smismember(state: State, arguments: Arguments, now_ms: int) -> Result:
 def sscan(state: State, arguments: Arguments, now_ms: int) -> Result:
     """Return all matching members in one call, regardless of the cursor and COUNT."""
     members, pattern = begin_scan(state, SetDraft, arguments)
-    return state, [b"0", [member for member in _ordered(members.elements) if matches(pattern, member)]]
+    return state, [b"0", [member for member in ordered(members.elements) if matches(pattern, member)]]

@@ -3,17 +3,19 @@
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import chain
+from operator import and_, itemgetter, or_, sub
 from typing import Any, TypeVar
 
 from msgspec import Struct
 
-from zdynamo.gateways.redis.commands import expiry, hashes, lists, sets, sorted_sets, strings
+from zdynamo.gateways.redis.commands import expiry, hashes, joint, lists, sets, sorted_sets, strings
 from zdynamo.gateways.redis.commands.drafts import HashDraft, ListDraft, SetDraft, SortedSetDraft
 from zdynamo.gateways.redis.commands.entry import (
     Arguments,
     Result,
     SomeDraft,
     State,
+    States,
     collection_in,
     type_name,
     with_collection,
@@ -39,6 +41,16 @@ class Command(Struct, frozen=True):
     writes: bool = False
     combine: Callable[[Sequence[Any]], Reply] | None = None  # For a command with several keys, merges their replies.
     key_step: int = 1  # For such a command, the number of arguments per key.
+
+
+class JointCommand(Struct, frozen=True):
+    """A data command that cannot be split by key. `run` follows the rules of `Command.run`, for several states."""
+
+    name: str
+    arity: int
+    run: Callable[[States, Arguments], Reply]
+    keys: Callable[[Arguments], Arguments]  # Returns the keys of a request of the right arity. Raises: CommandError.
+    writes: bool = True
 
 
 def _delete(state: State, arguments: Arguments, now_ms: int) -> Result:
@@ -150,7 +162,42 @@ _TABLE = (
     Command("zscan", -3, sorted_sets.zscan),
 )
 
-COMMANDS = {command.name.encode(): command for command in _TABLE}
+_FIRST_TWO = itemgetter(slice(1, 3))
+_ALL = itemgetter(slice(1, None))
+_SET_OPERATORS = {"inter": and_, "union": or_, "diff": sub}
+_JOINT_TABLE = (
+    JointCommand("rename", 3, joint.rename, _FIRST_TWO),
+    JointCommand("renamenx", 3, partial(joint.rename, may_replace=False), _FIRST_TWO),
+    JointCommand("copy", -3, joint.copy, _FIRST_TWO),
+    JointCommand("msetnx", -3, joint.msetnx, itemgetter(slice(1, None, 2))),
+    JointCommand("smove", 4, joint.smove, _FIRST_TWO),
+    JointCommand("lmove", 5, joint.lmove, _FIRST_TWO),
+    JointCommand("rpoplpush", 3, joint.lmove, _FIRST_TWO),
+    JointCommand("lmpop", -4, joint.lmpop, joint.keys_to_pop),
+    JointCommand("zmpop", -4, joint.zmpop, joint.keys_to_pop),
+    JointCommand("zrangestore", -5, joint.zrangestore, _FIRST_TWO),
+    *(
+        command
+        for name, operator in _SET_OPERATORS.items()
+        for command in (
+            JointCommand(f"s{name}", -2, partial(joint.list_sets, operator), _ALL, writes=False),
+            JointCommand(f"s{name}store", -3, partial(joint.store_sets, operator), _ALL),
+            JointCommand(
+                f"z{name}", -3, partial(joint.combine_sorted_sets, operator), joint.sorted_set_keys, writes=False
+            ),
+            JointCommand(
+                f"z{name}store",
+                -4,
+                partial(joint.combine_sorted_sets, operator, stores=True),
+                partial(joint.sorted_set_keys, stores=True),
+            ),
+        )
+    ),
+)
+
+SIMPLE_COMMANDS = {command.name.encode(): command for command in _TABLE}
+JOINT_COMMANDS = {command.name.encode(): command for command in _JOINT_TABLE}
+COMMANDS: dict[bytes, Command | JointCommand] = {**SIMPLE_COMMANDS, **JOINT_COMMANDS}
 
 # The *light* commands, of which many can share a batch. However large a collection is, they neither search it nor reply
 # with elements that remain in it, so their total work and the size of their replies are bounded.

@@ -1,5 +1,5 @@
 """Executes Redis commands on linearizable buckets.
 
-Start with `key_queue.py` and `single.py`.
+Start with `key_queue.py`, `single.py` and `transactions.py`.
 May import from `redis`: commands.
 """

@@ -8,7 +8,7 @@ from zdynamo.client.api.validation import UNSENT
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.system import monotonic
 from zdynamo.errors import RequestError
-from zdynamo.gateways.redis.replies import CommandError
+from zdynamo.gateways.redis.replies import Unavailable
 from zdynamo.protocol.client import DescribeNode, NodeDescription
 from zdynamo.protocol.identity import answers_to
 
@@ -53,7 +53,7 @@ class ClusterClock:
         while self._requested_at_ns < began_at_ns:
             waited_ms = (monotonic.now_ns() - began_at_ns) / 1_000_000
             if waited_ms >= wait_ms:
-                raise CommandError(NO_TIME)
+                raise Unavailable(NO_TIME)
             self.measure(asks_all=waited_ms >= RETRY_MS)
             timeout_s = min(RETRY_MS, wait_ms - waited_ms) / 1000
             await asyncio.wait(self._measurements.values(), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)

@@ -1,36 +1,31 @@
 """The entry point for commands that access data."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 
-from msgspec.structs import replace
-
-from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.completions import complete
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.system import monotonic
-from zdynamo.gateways.redis.commands import DELETED, Arguments, Entry, Operation
+from zdynamo.gateways.redis.commands import Arguments, Operation, keys_of
 from zdynamo.gateways.redis.database.batches import apply_in_turns
 from zdynamo.gateways.redis.database.buckets import BUCKETS, bucket_of
 from zdynamo.gateways.redis.database.cache import CollectionCache
 from zdynamo.gateways.redis.database.clock import ClusterClock
-from zdynamo.gateways.redis.database.failures import check_write_right, error_in, read_failure_of
+from zdynamo.gateways.redis.database.context import JOB_OPERATIONS_MAX, Context, RunBatch, is_script
+from zdynamo.gateways.redis.database.failures import check_write_right
 from zdynamo.gateways.redis.database.hot_keys import HotKeys
-from zdynamo.gateways.redis.database.key_queue import JOB_OPERATIONS_MAX, Context, Job, KeyQueue, RunBatch
+from zdynamo.gateways.redis.database.key_queue import Job, KeyQueue
 from zdynamo.gateways.redis.database.keyspace import Keyspace
-from zdynamo.gateways.redis.database.requests import Condition, Target
+from zdynamo.gateways.redis.database.requests import Condition, Conditions, KeySet, Target
 from zdynamo.gateways.redis.database.scan import Positions, Scan
-from zdynamo.gateways.redis.database.shared_reads import SharedReads
 from zdynamo.gateways.redis.database.single import OnResult, Single
 from zdynamo.gateways.redis.database.streaks import Streaks
-from zdynamo.gateways.redis.replies import CommandError, Reply
+from zdynamo.gateways.redis.replies import CommandError, Reply, Unavailable
 from zdynamo.gateways.shared.redis_metrics import Metrics
-from zdynamo.protocol.client import ConditionFailed, Mutated
 
 QUEUED_MAX = 20_000  # Jobs that wait for one key. Further jobs fail with TRYAGAIN.
 QUEUE_FULL = f"TRYAGAIN {QUEUED_MAX} commands are waiting for this key: send fewer concurrent commands"
-TRIAL_FAILED = "TRYAGAIN too few owners of the target confirmed a trial write: check zdynamo status and free disk space"
 
 
 class Database:
@@ -51,26 +46,42 @@ class Database:
     ) -> None:
         """Create the databases. `run_batch` applies the batches that contain scripts or long jobs."""
         self._context = Context(
-            client, timeout_ms, metrics, run_batch, clock, HotKeys(), Streaks(timeout_ms), CollectionCache(), {}
+            client, timeout_ms, metrics, run_batch, clock, HotKeys(), Streaks(timeout_ms), CollectionCache()
         )
         self._scan_positions = Positions()
 
     def execute(
-        self, token: bytes, number: int, operations: Sequence[Operation], *, condition: Condition | None = None
+        self,
+        token: bytes,
+        number: int,
+        operations: Sequence[Operation],
+        conditions: Conditions | None = None,
+        *,
+        is_joined: bool = False,
     ) -> "asyncio.Future[list[Reply] | None]":
-        """Apply operations on one key atomically, after those that this token has already submitted for the key.
+        """Apply operations atomically, after those that this token has already submitted for exactly the same keys.
 
-        The future completes within the timeout. Its result is one reply per operation, or None if the key does not
-        meet the `condition`. Cancelling it does not withdraw the operations.
+        The future completes within the timeout, except for a read of more keys than a transaction can have. Its result
+        is one reply per operation, or None if a key does not meet its condition. Cancelling it does not withdraw the
+        operations. Pass `is_joined` if the operations can also run separately.
         """
-        context, now_ms = self._context, monotonic.now_ms()
-        job = Job(operations, condition, asyncio.get_running_loop().create_future(), now_ms + context.timeout_ms)
+        context, key = self._context, operations[0].key
+        job = Job(operations, None, asyncio.get_running_loop().create_future(), monotonic.now_ms() + context.timeout_ms)
         for operation in operations:
-            is_script = type(operation) is not Operation
-            job.writes |= operation.writes or is_script
-            job.scripts += is_script
-        job.is_slow = job.scripts > 0 or len(operations) > JOB_OPERATIONS_MAX
-        target = Target(token, bucket_of(number), operations[0].key)
+            job.writes |= operation.writes
+            if type(operation) is not Operation:
+                job.scripts += is_script(operation)
+                job.is_slow = True
+        keys = keys_of(operations) if job.is_slow or len(operations) > 1 else (key,)
+        job.is_slow |= len(operations) > JOB_OPERATIONS_MAX
+        if len(keys) == 1 and (not conditions or conditions.keys() == {(number, key)}):
+            target = Target(token, bucket_of(number), key)
+            job.condition = conditions[number, key] if conditions else None
+        else:
+            target = KeySet(token, bucket_of(number), b"", frozenset(keys))
+            job.conditions = conditions or {}
+            job.is_isolated = bool(conditions)
+            job.is_joined = is_joined
         try:
             if job.writes:
                 check_write_right(context.client, token, target.bucket)
@@ -86,7 +97,7 @@ class Database:
         elif len(queue.jobs) < QUEUED_MAX:
             queue.jobs.append(job)
         else:
-            job.finish(CommandError(QUEUE_FULL))
+            job.finish(Unavailable(QUEUE_FULL))
         return job.future
 
     def try_single(self, token: bytes, number: int, operation: Operation, on_result: OnResult) -> bool:
@@ -99,6 +110,13 @@ class Database:
         queue = self._context.queues.get(target)
         return queue is not None and len(queue.jobs) < self._context.streaks.length(target, monotonic.now_ms())
 
+    def can_join_write(self, token: bytes, number: int, keys: Iterable[bytes]) -> bool:
+        """Return True if a transaction is possible, and would not have to compete with this process for a key."""
+        context = self._context
+        return context.can_transact and not any(
+            key in context.writing or Target(token, BUCKETS[number], key) in context.queues for key in keys
+        )
+
     def condition(self, token: bytes, number: int, key: bytes) -> "asyncio.Future[Condition]":
         """Read a key without waiting for queued operations, and return the condition that it is unchanged."""
         target = Target(token, bucket_of(number), key)
@@ -107,31 +125,9 @@ class Database:
         self._context.client.send(target.read(), self._context.timeout_ms, on_read)
         return future
 
-    def shared_reads(self, token: bytes, number: int) -> SharedReads:
-        """Return a reader for the keys of one command."""
-        return SharedReads(self._context, token, bucket_of(number))
-
-    async def check_writable(self, token: bytes, number: int, key: bytes, entry: Entry) -> None:
-        """Raise the CommandError that storing the entry would cause now, such as a full disk, without changing the key.
-
-        The trial write applies only if the key is absent, and has already expired, so no read ever returns it.
-        """
-        trial = Target(token, bucket_of(number), key).write(replace(entry, expires_ms=DELETED.expires_ms, ttl_ms=0), 0)
-        future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._context.client.send(
-            trial, self._context.timeout_ms, partial(complete, future, partial(_check_trial, trial.bucket))
-        )
-        await future
-
     async def keyspace(self, token: bytes, number: int, arguments: Arguments) -> Reply:
         """Run SCAN, KEYS, DBSIZE, FLUSHDB or FLUSHALL. The timeout applies to each page of keys."""
         keyspace = Keyspace(self._context.client, token, self._context.timeout_ms)
         if arguments[0].lower() == b"scan":
             return await Scan(keyspace, self._scan_positions, bucket_of(number), arguments).run()
         return await keyspace.run(number, arguments)
-
-
-def _check_trial(bucket: str, outcome: Outcome) -> None:
-    if not isinstance(outcome, Mutated | ConditionFailed):
-        error = error_in(outcome)
-        raise CommandError(TRIAL_FAILED) if error.may_be_applied else read_failure_of(error, bucket)

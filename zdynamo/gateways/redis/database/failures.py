@@ -7,7 +7,7 @@ from zdynamo.client.engine.outcomes import Outcome, fail
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.security.tokens import claimed_grant
 from zdynamo.errors import InvalidArgument, NotAllowed, Overloaded, Refused, RequestError
-from zdynamo.gateways.redis.replies import CommandError, Denial, Refusal
+from zdynamo.gateways.redis.replies import CommandError, Denial, Refusal, Unavailable
 from zdynamo.protocol.refusals import RefusalCause
 
 OVERLOADED = b"TRYAGAIN the cluster or this gateway is overloaded: send fewer concurrent commands"
@@ -27,12 +27,12 @@ def read_failure_of(error: RequestError, bucket: str = "") -> CommandError:
     if isinstance(error, NotAllowed):
         return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
     if isinstance(error, Overloaded):  # Its own remedy is for Python programs.
-        return CommandError(OVERLOADED)
+        return CommandError(OVERLOADED, failure="overloaded")
     if isinstance(error, Refused) and error._cause == RefusalCause.DISK_FULL:
         return CommandError(f"OOM {reason}")
     if isinstance(error, Refused) and error._cause == RefusalCause.NOT_LINEARIZABLE:
         return unusable_bucket(bucket)
-    return Refusal(f"ERR {reason}") if is_invalid(error) else CommandError(f"TRYAGAIN {reason}")
+    return Refusal(f"ERR {reason}") if is_invalid(error) else Unavailable(f"TRYAGAIN {reason}")
 
 
 def is_invalid(error: RequestError) -> bool:
@@ -49,7 +49,7 @@ def error_in(outcome: Outcome) -> RequestError:
 
 
 def unknown(reason: str) -> CommandError:
-    return CommandError(f"UNKNOWN the command may have taken effect: {reason}", may_be_applied=True)
+    return CommandError(f"UNKNOWN the command may have taken effect: {reason}", failure="unknown")
 
 
 def report_bug(error: Exception) -> CommandError:

@@ -1,8 +1,10 @@
-"""The queue of one key, which executes its jobs in order and in batches.
+"""The queue of one key or `KeySet`, which executes its jobs in order and in batches.
 
 An *attempt* takes a batch from the queue, reads the key, applies the operations and stores the result with a
 compare-and-set. The batch takes effect at that write, or at the read if nothing was written. Both are sent after the
 batch is complete, so every job takes effect between its arrival and its reply.
+
+The batch of a `KeySet` is a transaction instead (`transactions.py`).
 
 A job that may write returns to the queue only if its write has certainly not been applied.
 """
@@ -11,52 +13,45 @@ import asyncio
 import random
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Generator, Sequence
+from collections.abc import Awaitable, Generator, Sequence
 from typing import Any
 
 from msgspec import Struct
 
 from zdynamo.client.engine.outcomes import Outcome
-from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.system import monotonic
-from zdynamo.gateways.redis.commands import Operation, State, Workspace
-from zdynamo.gateways.redis.commands.expiry import uses_clock
-from zdynamo.gateways.redis.database.cache import CollectionCache
-from zdynamo.gateways.redis.database.clock import ClusterClock
-from zdynamo.gateways.redis.database.failures import error_in, failure_of, is_invalid, report_bug
-from zdynamo.gateways.redis.database.hot_keys import HotKeys
+from zdynamo.gateways.redis.commands import Operation, Workspace, keys_of
+from zdynamo.gateways.redis.database.context import TIMED_OUT, WRITE_RESERVE, Context, needs_time, time_for
+from zdynamo.gateways.redis.database.failures import error_in, failure_of, is_invalid, report_bug, unknown
 from zdynamo.gateways.redis.database.native import native_write
-from zdynamo.gateways.redis.database.requests import Condition, Target
-from zdynamo.gateways.redis.database.streaks import Streaks
-from zdynamo.gateways.redis.replies import CommandError, Reply
-from zdynamo.gateways.shared.redis_metrics import Metrics
-from zdynamo.protocol.client import ConditionFailed, Found, Get, Mutate, Mutated, WrongType
+from zdynamo.gateways.redis.database.requests import Condition, Conditions, KeySet, Target
+from zdynamo.gateways.redis.database.transactions import Transaction
+from zdynamo.gateways.redis.replies import CommandError, Reply, Unavailable
+from zdynamo.protocol.client import ConditionFailed, Get, Mutate, Mutated, WrongType
+from zdynamo.protocol.transactions import TRANSACTION_BYTES_MAX
 
 BATCH_OPERATIONS_MAX = 256  # Further jobs wait for the next batch, except in a streak. A job is never divided.
 BATCH_SCRIPTS_MAX = 32  # Scripts are slow, and a slow batch is likely to have a conflict.
 BATCH_WORK_BYTES_MAX = 4 * 2**20  # A batch ends after this much `Workspace.work_bytes`, which blocks the event loop.
-JOB_OPERATIONS_MAX = 16  # A longer job is applied by `RunBatch`, which does not block the event loop.
 BACKOFF_MS_MAX = 100
-WRITE_RESERVE = 0.1  # With less than this fraction of its time left, a write fails rather than risk an unknown outcome.
-TIMED_OUT = "TRYAGAIN the command timed out before it could be written: the key is contended or the cluster is slow"
-TOO_SLOW = "TRYAGAIN the script or MULTI block timed out, and wrote nothing: do less work in each script or block"
 
-RunBatch = Callable[[State, Sequence[Any], int], Awaitable[tuple[State, Sequence[Reply]]]]
 # Yields a request, a delay in milliseconds or an awaitable. Receives the outcome, None or the finished task.
 Steps = Generator[Get | Mutate | float | Awaitable[Any], Any, None]
 
 
 class Job(Struct, eq=False):
-    """Operations that take effect atomically: one command, or the commands of a MULTI block for one key."""
+    """Operations that take effect atomically: one command, a MULTI block, or joined commands of a pipeline."""
 
     operations: Sequence[Operation]
     condition: Condition | None  # If set, the job runs only if the key is unchanged.
     future: "asyncio.Future[list[Reply] | None]"
     due_ms: int
+    conditions: Conditions = {}  # The same, for a job of a `KeySet`.
+    is_joined: bool = False  # The caller can run the operations separately, so the job need not persist.
     writes: bool = False
     scripts: int = 0  # The number of operations that are scripts.
-    is_slow: bool = False  # The job has a script or many operations, so `RunBatch` must apply it.
-    is_isolated: bool = False  # The job shared a write that was refused, and now runs alone.
+    is_slow: bool = False  # The job has a script, a joint command or many operations, so `RunBatch` must apply it.
+    is_isolated: bool = False  # The job runs alone, because it has `conditions` or has shared a refused write.
     is_finished: bool = False  # Unlike `future.done()`, this ignores cancellation.
 
     def finish(self, result: list[Reply] | CommandError | None) -> None:
@@ -67,22 +62,6 @@ class Job(Struct, eq=False):
             self.future.set_exception(result)
         else:
             self.future.set_result(result)
-
-
-class Context(Struct):
-    """The state that all queues of a gateway share."""
-
-    client: LoopClient
-    timeout_ms: int
-    metrics: Metrics
-    run_batch: RunBatch
-    clock: ClusterClock
-    hot_keys: HotKeys
-    streaks: Streaks
-    cache: CollectionCache
-    # Only keys that have work, which the client's flow control bounds. A key has None while it has only
-    # a single command (`single.py`).
-    queues: "dict[Target, KeyQueue | None]"
 
 
 class KeyQueue:
@@ -134,7 +113,7 @@ class KeyQueue:
         while self._take_batch():
             self._has_sent = False
             try:
-                yield from self._attempt()
+                yield from self._transact(self._batch) if type(self._target) is KeySet else self._attempt()
             except CommandError as failure:
                 for job in self._batch:
                     job.finish(failure)
@@ -149,10 +128,12 @@ class KeyQueue:
         while jobs and operations < BATCH_OPERATIONS_MAX and scripts < BATCH_SCRIPTS_MAX:
             job = jobs[0]
             if self._is_overdue(job, now_ms):
-                jobs.popleft().finish(CommandError(TIMED_OUT))
+                jobs.popleft().finish(Unavailable(TIMED_OUT))
                 continue
+            if batch and (batch[0].is_isolated or job.is_isolated):
+                break
             # A batch has the deadline of its first job, which must not cost another job more than half of its time.
-            if batch and (batch[0].is_isolated or job.due_ms - now_ms > 2 * (batch[0].due_ms - now_ms)):
+            if batch and job.due_ms - now_ms > 2 * (batch[0].due_ms - now_ms):
                 break
             batch.append(jobs.popleft())
             if light_jobs_left and len(job.operations) == 1 and job.operations[0].is_light:
@@ -176,7 +157,7 @@ class KeyQueue:
             return
         is_plain = writes and all([job.condition is None and not job.is_slow for job in batch])  # noqa: C419 - faster
         read = None
-        if timed := [job for job in batch if _must_await_time(job)]:
+        if timed := [job for job in batch if any(map(needs_time, job.operations))]:
             task = asyncio.create_task(context.clock.confirm(batch[0].due_ms - monotonic.now_ms()))
             if not is_plain:  # The batch needs a read, which can share the clock's round trip.
                 read = yield self._target.read()
@@ -201,12 +182,13 @@ class KeyQueue:
             return self._extend_streak()
         if slow_batch := _select_slow_batch(jobs, value_bytes=len(outcome.siblings[0].value) if state else 0):
             jobs = slow_batch
-            left_s = (self._batch[0].due_ms - monotonic.now_ms()) / 1000
-            task = yield asyncio.wait_for(self._context.run_batch(state, _operations_of(jobs), now_ms), left_s)
+            key = self._target.key
+            task = yield self._context.run_until(self._batch[0].due_ms, {key: state}, _operations_of(jobs), now_ms)
             try:
-                after, replies = _result_of(task)
+                states, replies = _result_of(task)
             except CommandError as failure:
                 return _fail([job for job in jobs if job.is_slow], failure)
+            after = states[key]
         else:
             jobs, replies = _apply_quick_jobs(jobs, workspace)
             after = workspace.result()
@@ -216,13 +198,34 @@ class KeyQueue:
             request = self._target.write(after, *current, state)
             outcome = yield from self._write(request)
             if isinstance(outcome, ConditionFailed):
-                return (yield from self._back_off())
+                # Without a reservation, the batch would lose to every transaction that is already waiting for the key.
+                can_reserve = jobs[0].condition is None and len(request.value) < TRANSACTION_BYTES_MAX // 2
+                return (yield from self._transact(jobs) if outcome.has_waited and can_reserve else self._back_off())
             if not isinstance(outcome, Mutated):
                 return _fail_writes(jobs, outcome, self._target.bucket)
             self._context.cache.add(self._target, request, after)
         self._conflicts = 0
         _finish(jobs, replies)
         return self._extend_streak()
+
+    def _transact(self, jobs: list[Job]) -> Steps:
+        """Execute jobs as one transaction. If one of several may be to blame for a refusal, run each alone instead."""
+        context, first, operations = self._context, jobs[0], _operations_of(jobs)
+        written = keys_of([each for each in operations if each.writes]).keys()
+        transaction = Transaction(context, self._target, operations, first.conditions, first.due_ms)
+        context.writing.update(written)
+        task = yield transaction.run(is_joined=first.is_joined)
+        context.writing.difference_update(written)
+        try:
+            replies = _result_of(task)
+        except CommandError as failure:
+            for job in jobs:
+                if len(jobs) > 1 and failure.may_blame_one_command:
+                    job.is_isolated = True
+                elif job.writes or not written:
+                    job.finish(failure)
+            return None
+        return first.finish(None) if replies is None else _finish(jobs, replies)
 
     def _extend_streak(self) -> None:
         if len(self._batch) > 1:
@@ -252,29 +255,14 @@ class KeyQueue:
         return hash((self._target.bucket, self._target.key))
 
 
-def time_for(outcome: Outcome, clock: ClusterClock) -> int:
-    """Return the Unix time at which to apply operations to the state that a read has just found.
-
-    Only nodes expire a key, so that all gateways agree. A lease keeps its remaining time after a step of the clocks.
-    """
-    now_ms = clock.now_ms()
-    if type(outcome) is Found and (expires_ms := outcome.siblings[0].expires_ms):
-        now_ms = min(now_ms, expires_ms - max(1, outcome.lease_left_ms))
-    return now_ms
-
-
-def _must_await_time(job: Job) -> bool:
-    return job.scripts > 0 or any(uses_clock(operation.arguments) for operation in job.operations)
-
-
 def _operations_of(jobs: list[Job]) -> list[Operation]:
     return [operation for job in jobs for operation in job.operations]
 
 
 def _result_of(task: "asyncio.Future[Any]") -> Any:
-    """Return the result of a slow batch. Raises: CommandError if it did not complete."""
-    if task.cancelled() or isinstance(task.exception(), TimeoutError):
-        raise CommandError(TOO_SLOW)
+    """Return the result of a step. Raises: CommandError, also if the end of the event loop has cancelled it."""
+    if task.cancelled():
+        raise unknown("the gateway is shutting down")
     return task.result()
 
 

@@ -1,5 +1,6 @@
 """Builds the requests that read and write the state of one key."""
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -24,6 +25,9 @@ class Condition(NamedTuple):
 
     version: int  # Zero if the key is absent.
     revision: int
+
+
+Conditions = Mapping[tuple[int, bytes], Condition]  # By database and key.
 
 
 class Target(Struct, frozen=True):
@@ -80,6 +84,12 @@ class Target(Struct, frozen=True):
         version = self.version_in(outcome)
         assert isinstance(outcome, Found | Absent)
         return Condition(version, outcome.revision)
+
+
+class KeySet(Target, frozen=True):
+    """The keys of a transaction. `key` is empty."""
+
+    keys: frozenset[bytes]
 
 
 def state_in(outcome: Outcome) -> State:

@@ -12,8 +12,8 @@ from msgspec import Struct
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.gateways.redis.commands import Operation, apply
 from zdynamo.gateways.redis.commands.expiry import uses_clock
+from zdynamo.gateways.redis.database.context import Context, time_for
 from zdynamo.gateways.redis.database.failures import check_write_right, error_in, failure_of, report_bug
-from zdynamo.gateways.redis.database.key_queue import Context, time_for
 from zdynamo.gateways.redis.database.native import TYPED_WRITES, NativeWrite, native_write
 from zdynamo.gateways.redis.database.requests import Target
 from zdynamo.gateways.redis.replies import CommandError, Reply

@@ -11,6 +11,7 @@ from zdynamo.gateways.redis.migration.reader import FIELD_EXPIRY, Reader, Skippe
 from zdynamo.gateways.redis.migration.source import Source, count_calls, read_info, version_of
 from zdynamo.gateways.redis.migration.target import Writes
 from zdynamo.gateways.redis.session.table import ROWS
+from zdynamo.protocol.transactions import TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX
 
 # Operators, replicas, monitoring tools and the import itself send these commands, with any subcommand.
 ADMINISTRATION = {
@@ -19,11 +20,11 @@ ADMINISTRATION = {
     "slaveof", "slowlog", "sync", FIELD_EXPIRY.lower(),
 }  # fmt: skip
 ONLY_FOR_SENTINEL = {"subscribe", "psubscribe"}  # The gateway refuses an application's channels.
-SUPPORTED = {row.name.decode() for row in ROWS} - ONLY_FOR_SENTINEL - {"mset", "rename", "renamenx"}  # By default.
+SUPPORTED = {row.name.decode() for row in ROWS} - ONLY_FOR_SENTINEL
 TRACKING = "CLIENT TRACKING was called: unless only an import did so, disable client-side caching"
 UNDETECTED = (
-    "MSET, RENAME, RENAMENX, and a DEL, UNLINK or transaction that writes several keys need redis.strict = false, and "
-    "a script can use only one key. The check cannot count the keys of a command: test the application"
+    f"a write other than DEL or UNLINK can use at most {TRANSACTION_KEYS_MAX} keys and {TRANSACTION_BYTES_MAX} bytes, "
+    "and a script only the keys that it declares. The check cannot see the keys of a command: test the application"
 )
 GATEWAY_VERSION = (7, 0)
 NEWER = "the source is newer than Redis 7.0: the gateway refuses newer options, such as ZRANK WITHSCORE and SET IFEQ"

@@ -42,16 +42,17 @@ def _requests() -> Iterator[Request]:
 
 
 def _responses(request: Request, cpu_limit_s: float) -> Iterator[bytes]:
-    state = decode_state(request.state)
+    states = {key: decode_state(state) for key, state in request.states.items()}
     for call in request.calls:
-        before = state
+        before = {key: states[key] for key in call.keys}
         signal.setitimer(signal.ITIMER_PROF, cpu_limit_s)
         signal.alarm(STALL_S)
         is_overdue = monotonic.now_ms() > request.due_ms
-        state, reply, restrictions = (state, OVERDUE, []) if is_overdue else run_script(call, state, request.now_ms)
+        after, reply, restrictions = (before, OVERDUE, []) if is_overdue else run_script(call, before, request.now_ms)
         signal.setitimer(signal.ITIMER_PROF, 0)
         signal.alarm(0)
-        written = None if state is before else encode_state(state)
+        states |= after
+        written = {key: encode_state(state) for key, state in after.items() if state is not before[key]}
         yield messages.frame(Response(messages.encode_reply(reply), written, restrictions))
 
 

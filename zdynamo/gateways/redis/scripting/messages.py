@@ -23,16 +23,16 @@ class Call(Struct, frozen=True, array_like=True):
     """One execution of a script."""
 
     script: Script
-    keys: Arguments = ()  # All the same key.
+    keys: Arguments = ()
     values: Arguments = ()  # ARGV.
     only_compiles: bool = False  # If true, the script does not run, and the reply is None or its syntax error.
     time_us: int = 0  # The Unix time that TIME returns.
 
 
 class Request(Struct, frozen=True, array_like=True):
-    """Calls to apply in order to the state of one key. The Lua process sends a `Response` after each call."""
+    """Calls to apply in order to the states of their keys. The Lua process sends a `Response` after each call."""
 
-    state: bytes  # The result of `encode_state`.
+    states: dict[bytes, bytes]  # The result of `encode_state` for each key.
     calls: list[Call]
     now_ms: int  # The Unix time from which TTLs count.
     due_ms: int  # Monotonic time. The gateway no longer waits after this, so no call starts later.
@@ -49,7 +49,7 @@ class Response(Struct, frozen=True, array_like=True):
     """The result of one call."""
 
     reply: bytes
-    state: bytes | None = None  # None if the call wrote nothing.
+    written: dict[bytes, bytes] = {}  # The new states of the keys that the call has written.
     restrictions: list[Restriction] = []
 
 

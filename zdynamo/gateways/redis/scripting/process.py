@@ -13,10 +13,10 @@ from msgspec import Struct
 from zdynamo.common.system import monotonic
 from zdynamo.common.system.platforms import IS_WINDOWS
 from zdynamo.common.system.processes import command, signal_name
-from zdynamo.gateways.redis.commands import State
+from zdynamo.gateways.redis.commands import States
 from zdynamo.gateways.redis.commands.entry import decode_state, encode_state
 from zdynamo.gateways.redis.refusals import Refusals
-from zdynamo.gateways.redis.replies import CommandError, Error, Reply
+from zdynamo.gateways.redis.replies import CommandError, Error, Reply, Unavailable
 from zdynamo.gateways.redis.scripting import messages
 from zdynamo.gateways.redis.scripting.messages import HEADER, Call, Request, Response, Restriction
 from zdynamo.gateways.shared.log import ProcessLog
@@ -54,8 +54,8 @@ class LuaProcess:
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
 
-    async def run(self, state: State, calls: list[Call], now_ms: int) -> tuple[State, list[Reply]]:
-        """Apply the calls in order. The returned state is the same object if nothing was written.
+    async def run(self, states: States, calls: list[Call], now_ms: int) -> tuple[States, list[Reply]]:
+        """Apply the calls in order. A returned state is the same object if its key was not written.
 
         A script that ends the process gets an `Error` reply, and the later calls continue in a new process. The caller
         must cancel this coroutine at the timeout.
@@ -66,15 +66,16 @@ class LuaProcess:
         if IS_WINDOWS:  # Only the gateway of the test fixture runs there.
             raise CommandError("ERR scripts do not run on Windows: use WSL 2 or Docker")
         due_ms = monotonic.now_ms() + self._timeout_ms
-        initial = current = encode_state(state)
+        initial = {key: encode_state(states[key]) for key in {key for call in calls for key in call.keys}}
+        written: dict[bytes, bytes] = {}
         replies: list[Reply] = []
         while remaining := calls[len(replies) :]:
-            for response in await self._submit(Request(current, remaining, now_ms, due_ms)):
+            for response in await self._submit(Request(initial | written, remaining, now_ms, due_ms)):
                 replies.append(messages.decode_reply(response.reply))
-                current = response.state or current
+                written |= response.written
                 for restriction in response.restrictions:
                     self._report(restriction)
-        return state if current is initial else decode_state(current), replies
+        return states | {key: decode_state(state) for key, state in written.items()}, replies
 
     async def close(self) -> None:
         """End the process. Pending and later calls fail."""
@@ -188,7 +189,7 @@ class LuaProcess:
     def _fail_all(self, text: str) -> None:
         while self._jobs:
             if not (future := self._jobs[0].future).done():
-                future.set_exception(CommandError(text))
+                future.set_exception(Unavailable(text))
             self._finish_oldest()
 
 
@@ -205,4 +206,4 @@ async def _open_channel(
 
 def _failure(reason: str) -> Response:
     text = f"ERR the script wrote nothing, because {reason}".encode()
-    return Response(messages.encode_reply(Error(text)), None, [Restriction(b"eval", text)])
+    return Response(messages.encode_reply(Error(text)), {}, [Restriction(b"eval", text)])

@@ -1,4 +1,4 @@
-"""Runs one script as a function of one key's state, in a new Lua runtime. Only the Lua process imports this module.
+"""Runs one script as a function of its keys' states, in a new Lua runtime. Only the Lua process imports this module.
 
 The sandbox protects against faulty scripts. It is not a security boundary, which is why scripts need write rights.
 """
@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
-from zdynamo.gateways.redis.commands import COMMANDS, State, Workspace, plan
+from zdynamo.gateways.redis.commands import COMMANDS, States, Workspaces, keys_of, plan
 from zdynamo.gateways.redis.replies import (
     PONG,
     CommandError,
@@ -26,7 +26,7 @@ from zdynamo.gateways.redis.scripting.source import sha_of
 
 MEMORY_BYTES_MAX = 32 * 2**20  # Includes ARGV, and garbage that Lua has not yet collected.
 OUT_OF_MEMORY = f"ERR the script wrote nothing, because it needs over {MEMORY_BYTES_MAX} bytes of memory: use less data"
-UNDECLARED_KEY = "ERR the script wrote nothing, because it used a key that is not in KEYS: use only the declared key"
+UNDECLARED_KEY = "ERR the script wrote nothing, because it used a key that is not in KEYS: declare every key"
 WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
 NOT_ALLOWED = "ERR This Redis command is not allowed from script"
 RESTRICTIONS_MAX = 8  # Distinct restrictions that one script reports. Further ones are dropped.
@@ -37,19 +37,19 @@ _FORBIDDEN_IN_REDIS = {
     b"auth", b"client", b"config", b"discard", b"eval", b"evalsha", b"exec", b"hello", b"multi", b"quit", b"script",
     b"unwatch", b"watch",
 }  # fmt: skip
-_FORBIDDEN_HERE = {b"info", b"rename", b"renamenx", b"select"}
+_FORBIDDEN_HERE = {b"info", b"select"}
 
 
-def run_script(call: Call, state: State, now_ms: int) -> tuple[State, Reply, list[Restriction]]:
-    """Return the new state, the reply and the restrictions that the script met.
+def run_script(call: Call, states: States, now_ms: int) -> tuple[States, Reply, list[Restriction]]:
+    """Return the new states of the call's keys, the reply and the restrictions that the script met.
 
-    The state is the same object if the script wrote nothing. As in Redis, the writes before an error remain. They are
+    A state is the same object if its key was not written. As in Redis, the writes before an error remain. They are
     discarded if the script fails on a restriction that Redis lacks, because its author cannot have expected that.
     """
-    execution = _Execution(call, state, now_ms)
+    execution = _Execution(call, states, now_ms)
     try:
         reply = execution.run()
-        return execution.workspace.result(), reply, execution.restrictions
+        return execution.workspaces.result(), reply, execution.restrictions
     except CommandError as error:
         failure = error.reply
     except LuaMemoryError:  # The memory was too full even to lift the limit.
@@ -58,7 +58,7 @@ def run_script(call: Call, state: State, now_ms: int) -> tuple[State, Reply, lis
         del execution.lua  # The runtime refers to the execution, so its memory would wait for the cycle collector.
     if failure.is_refusal:
         execution.note(Restriction(b"eval", failure.text))
-    return state, Error(failure.text), execution.restrictions
+    return states, Error(failure.text), execution.restrictions
 
 
 def seed_random(seed: int) -> None:
@@ -85,9 +85,9 @@ def _bytecode_of(name: str) -> bytes:
 class _Execution:
     """The Python side of `sandbox.lua`."""
 
-    def __init__(self, call: Call, state: State, now_ms: int) -> None:
+    def __init__(self, call: Call, states: States, now_ms: int) -> None:
         self.lua = _new_runtime()
-        self.workspace = Workspace(state, now_ms)
+        self.workspaces = Workspaces(states, now_ms)
         self.restrictions: list[Restriction] = []
         self._call = call
         self._fatal = ""  # An error that ends the script even if the script catches it.
@@ -140,12 +140,10 @@ class _Execution:
             raise CommandError(WRONG_ARITY) from None
         if command.writes and not self._call.script.may_write:
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
-        if arguments[1] not in self._call.keys[:1]:
-            self._abort(UNDECLARED_KEY)
         planned = plan(arguments)
-        if any(operation.key != arguments[1] for operation in planned.operations):
+        if not keys_of(planned.operations).keys() <= self.workspaces.keys():
             self._abort(UNDECLARED_KEY)
-        return planned.combine([self.workspace.apply(operation) for operation in planned.operations])
+        return planned.combine([self.workspaces.apply(operation) for operation in planned.operations])
 
     def _execute_keyless(self, name: bytes, words: tuple[bytes, ...]) -> Reply:
         if (name == b"time" and words) or (name == b"echo" and len(words) != 1):

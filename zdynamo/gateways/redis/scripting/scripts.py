@@ -1,4 +1,4 @@
-"""EVAL, EVALSHA and SCRIPT. A script is a function of one key's state, so it can run again after a conflict."""
+"""EVAL, EVALSHA and SCRIPT. A script is a function of its keys' states, so it can run again after a conflict."""
 
 import asyncio
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
-from zdynamo.gateways.redis.commands import Arguments, Operation, Plan, State
+from zdynamo.gateways.redis.commands import Arguments, JointOperation, Operation, Plan, States
 from zdynamo.gateways.redis.commands.integers import parse_integer
 from zdynamo.gateways.redis.commands.operations import EMPTY_KEY, constant_plan
 from zdynamo.gateways.redis.database.batches import apply_in_turns
@@ -17,7 +17,7 @@ from zdynamo.gateways.redis.database.buckets import META_BUCKET, bucket_of
 from zdynamo.gateways.redis.database.clock import ClusterClock
 from zdynamo.gateways.redis.database.failures import check_write_right
 from zdynamo.gateways.redis.refusals import Refusals
-from zdynamo.gateways.redis.replies import OK, CommandError, Error, Refusal, Reply
+from zdynamo.gateways.redis.replies import OK, CommandError, Error, Refusal, Reply, Unavailable
 from zdynamo.gateways.redis.scripting.messages import Call
 from zdynamo.gateways.redis.scripting.process import LuaProcess
 from zdynamo.gateways.redis.scripting.source import Script, parse_script, sha_of
@@ -31,14 +31,13 @@ NO_LUA = (
 )
 DISABLED = "ERR scripts are disabled on this gateway: set redis.scripts to true"
 NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
-SEVERAL_KEYS = "CROSSSLOT a script can use only one key: keep related data in one hash"
 TIMED_OUT = "TRYAGAIN the script timed out, and wrote nothing: other scripts are slow or too many"
 
 _TIME_SCRIPT = parse_script(b"return redis.call('TIME')")
 
 
-class ScriptOperation(Operation, frozen=True):
-    """A script on one key, which only `Scripts.run_batch` can apply."""
+class ScriptOperation(JointOperation, frozen=True):
+    """A script that has keys, which only `Scripts.run_batch` can apply."""
 
     call: Call
 
@@ -79,17 +78,19 @@ class Scripts:
         reply = await self._run_keyless(Call(script, values=arguments[3:]))
         return constant_plan(reply)
 
-    async def run_batch(self, state: State, operations: Sequence[Operation], now_ms: int) -> tuple[State, list[Reply]]:
-        """Apply scripts and commands in order. The returned state is the same object if nothing was written."""
+    async def run_batch(
+        self, states: States, operations: Sequence[Operation], now_ms: int
+    ) -> tuple[States, list[Reply]]:
+        """Apply scripts and commands in order. A returned state is the same object if its key was not written."""
         replies: list[Reply] = []
-        for _, group in groupby(operations, type):
+        for _, group in groupby(operations, lambda each: type(each) is ScriptOperation):
             adjacent = list(group)
             if calls := [each.call for each in adjacent if isinstance(each, ScriptOperation)]:
-                state, new_replies = await self._run(state, calls, now_ms)
+                states, new_replies = await self._run(states, calls, now_ms)
             else:
-                state, new_replies = await apply_in_turns(state, adjacent, now_ms)
+                states, new_replies = await apply_in_turns(states, adjacent, now_ms)
             replies += new_replies
-        return state, replies
+        return states, replies
 
     async def command(self, token: bytes, arguments: Arguments) -> Reply:
         """Run SCRIPT LOAD, SCRIPT EXISTS or SCRIPT FLUSH."""
@@ -131,8 +132,6 @@ class Scripts:
         if key_count < 0:
             raise CommandError("ERR Number of keys can't be negative")
         keys = arguments[3 : 3 + key_count]
-        if len(set(keys)) > 1:
-            raise Refusal(SEVERAL_KEYS)
         if b"" in keys:
             raise Refusal(EMPTY_KEY)
         return arguments[1].lower() if is_evalsha else sha_of(arguments[1]), keys
@@ -149,16 +148,16 @@ class Scripts:
     async def _run_keyless(self, call: Call) -> Reply:
         try:
             async with asyncio.timeout(self._settings.timeout_ms / 1000):
-                _, (reply,) = await self._run(None, [call], self._clock.now_ms())
+                _, (reply,) = await self._run({}, [call], self._clock.now_ms())
         except TimeoutError:
-            raise CommandError(TIMED_OUT) from None
+            raise Unavailable(TIMED_OUT) from None
         return reply
 
-    async def _run(self, state: State, calls: list[Call], now_ms: int) -> tuple[State, list[Reply]]:
+    async def _run(self, states: States, calls: list[Call], now_ms: int) -> tuple[States, list[Reply]]:
         """Apply the calls, each with its own TIME."""
         times_us = self._clock.draw_us(len(calls))
         timed = [replace(call, time_us=time_us) for call, time_us in zip(calls, times_us, strict=True)]
-        return await self._process.run(state, timed, now_ms)
+        return await self._process.run(states, timed, now_ms)
 
 
 def time_plan(key: bytes) -> Plan:
@@ -172,4 +171,4 @@ def _is_evalsha(arguments: Arguments) -> bool:
 
 def _plan_of(script: Script, keys: Arguments, arguments: Arguments) -> Plan:
     call = Call(script, keys, arguments[3 + len(keys) :])
-    return Plan((ScriptOperation(keys[0], arguments, script.may_write, call),))
+    return Plan((ScriptOperation(keys[0], arguments, script.may_write, keys, call),))

@@ -1,8 +1,6 @@
-"""The ordering of one client's commands, from received bytes to reply bytes, without sockets.
+"""The execution of one client's commands, from received bytes to reply bytes, without sockets.
 
-Replies keep the order of the requests. Commands reach the database in that order too, so commands on one key execute in
-order. With `redis.strict`, a command on another key waits until the earlier ones have finished. Consecutive reads that
-wait are *joined* into one snapshot, which keeps their order because they all take effect at the same moment.
+Replies keep the order of the requests. Commands take effect in that order too, by the rule in `order.py`.
 
 Each batch reads and writes a whole collection, so a long pipeline needs large batches. A light command that fits its
 key's streak (`database/streaks.py`) is therefore an *extra* job, which does not count towards the connection's window.
@@ -13,57 +11,62 @@ import math
 import traceback
 from collections.abc import Callable, Coroutine
 from functools import partial
-from itertools import takewhile
+from operator import attrgetter
 from typing import Any
 
 from msgspec import Struct
 
 from zdynamo.common.system.monotonic import now_ms
-from zdynamo.gateways.redis.commands import COMMANDS, Arguments, Plan, plan
+from zdynamo.gateways.redis.commands import COMMANDS, Arguments, Operation, Plan, keys_of, plan
+from zdynamo.gateways.redis.database.context import is_script
 from zdynamo.gateways.redis.database.failures import OVERLOADED
+from zdynamo.gateways.redis.database.requests import Conditions
 from zdynamo.gateways.redis.database.streaks import STREAK_MAX
 from zdynamo.gateways.redis.replies import (
-    OK,
+    NULL_ARRAY,
     CommandError,
-    Denial,
     Error,
     Pushes,
     Refusal,
     Reply,
     Unanswerable,
-    check_arity,
+    Unavailable,
+    as_unknown,
 )
-from zdynamo.gateways.redis.resp import ARGUMENT_OVERHEAD_BYTES, ProtocolError, ReplyTooLarge, RequestParser, encode
-from zdynamo.gateways.redis.session import discovery, transactions
+from zdynamo.gateways.redis.resp import (
+    ARGUMENT_OVERHEAD_BYTES,
+    REPLY_BYTES_MAX,
+    ProtocolError,
+    ReplyTooLarge,
+    RequestParser,
+    encode,
+)
+from zdynamo.gateways.redis.session import transactions
 from zdynamo.gateways.redis.session.buffers import SMALL_BYTES_MAX
-from zdynamo.gateways.redis.session.fanout import TOO_LARGE, Fanout, Group, Pending, as_unknown
-from zdynamo.gateways.redis.session.keyless import NOT_AUTHENTICATED
-from zdynamo.gateways.redis.session.snapshot import CHANGING, Snapshot
-from zdynamo.gateways.redis.session.state import NOT_ATOMIC, Gateway, Session
-from zdynamo.gateways.redis.session.steps import Barrier, Conditional, Hangup, Step, join_plans
-from zdynamo.gateways.redis.session.table import Kind, Row, find_row, report_unsupported
-from zdynamo.gateways.shared.redis_metrics import UNSUPPORTED, outcome_of
+from zdynamo.gateways.redis.session.dispatch import dispatch
+from zdynamo.gateways.redis.session.order import SCRIPT_COST, Access, Verdict, decide
+from zdynamo.gateways.redis.session.state import Gateway, Session
+from zdynamo.gateways.redis.session.steps import Barrier, Conditional, Hangup, Step
+from zdynamo.gateways.shared.redis_metrics import outcome_of
 from zdynamo.gateways.shared.shedding import WAITED_TICKS, Caller
 
-WINDOW = 256  # Unanswered commands, and also key operations in progress. Later ones wait.
+WINDOW = 256  # Unanswered commands. Later ones wait.
 EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
 TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
 COMMAND_ARGUMENTS = 3  # Those of a SET. Load shedding estimates the length of a pipeline without parsing it.
 
-STALE = Error(b"TRYAGAIN the gateway was paused, so the command may be stale: send it again")
-SKIPPED = "TRYAGAIN an earlier command of this connection failed, so this one did not run: send it again"
+STALE = Unavailable("TRYAGAIN the gateway was paused, so the command may be stale: send it again").reply
+SKIPPED = Unavailable(
+    "TRYAGAIN an earlier command of this connection failed, so this one did not run: send it again"
+).reply
 SHED = b"-%b\r\n" % OVERLOADED
-SHUTTING_DOWN = Error(b"TRYAGAIN the gateway is shutting down: reconnect")
-NO_MEMORY = Error(b"TRYAGAIN too many large requests and replies are in progress: try again later")
-INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log")
-CONTROLS: dict[bytes, Callable[[Session, Arguments], Step]] = {
-    b"multi": transactions.multi,
-    b"exec": transactions.execute,
-    b"discard": transactions.discard,
-    b"watch": transactions.watch,
-    b"quit": lambda session, arguments: Hangup(OK),
-}
+SHUTTING_DOWN = Unavailable("TRYAGAIN the gateway is shutting down: reconnect").reply
+NO_MEMORY = Unavailable("TRYAGAIN too many large requests and replies are in progress: try again later").reply
+INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log", failure="unknown")
+TOO_LARGE = Refusal(f"ERR the reply exceeds {REPLY_BYTES_MAX} bytes: read less data per command").reply
+
+_access_in = attrgetter("access")
 
 
 class Job(Struct, eq=False):
@@ -73,18 +76,20 @@ class Job(Struct, eq=False):
     size: int  # The memory that the job occupies.
     name: bytes = b""  # Empty unless the request was dispatched.
     barrier: Barrier | None = None  # Set while the job waits for earlier ones.
-    read: Plan | None = None  # The plan of a read that has had to wait.
-    joined: int = 0  # The number of following reads that the fanout also serves.
-    runs_alone: bool = False  # The read may have made joined reads fail.
     task: "asyncio.Task[Step] | None" = None
-    writes: bool = False  # The task or the single command may write.
-    fanout: Fanout | None = None
+    may_have_written: bool = False
     reply: bytes | None = None
+    has_failed: bool = False  # The reply is TRYAGAIN or UNKNOWN.
     is_extra: bool = False
 
-    @property
-    def may_have_written(self) -> bool:
-        return self.writes or (self.fanout is not None and self.fanout.may_have_written)
+
+class Work(Struct):
+    """The plan of a job."""
+
+    job: Job
+    plan: Plan
+    conditions: Conditions | None
+    access: Access
 
 
 class Pipeline:
@@ -95,7 +100,7 @@ class Pipeline:
 
     __slots__ = (
         "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_key", "_on_progress",
-        "_sending", "_shed_until_tick", "_skipped_until", "_stale_until", "_unwatched_until", "_window", "caller",
+        "_shed_until_tick", "_skipped_until", "_stale_until", "_unwatched_until", "_waiting", "_window", "caller",
         "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "session",
     )  # fmt: skip
 
@@ -120,8 +125,8 @@ class Pipeline:
         self._shed_until_tick = 0  # Earlier input belongs to the refused pipeline, whose end the protocol omits.
         self._window = WINDOW  # Plus one for each extra job.
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
-        self._sending: Job | None = None  # Later requests wait until all groups of this job are submitted.
-        self._key = b""  # If not empty, no plan waits, and those in progress use only this key.
+        self._waiting: list[Work] = []  # The plans that have not started.
+        self._key = b""  # The `Access.key` of the plans in progress.
         self._skipped_until = 0  # Requests before this input offset were sent before the client saw a failure.
         self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
         self._unwatched_until = 0  # Requests before this offset were sent before the client saw a WATCH fail.
@@ -139,7 +144,7 @@ class Pipeline:
     @property
     def can_start(self) -> bool:
         """True if the parser may have a request, and nothing makes that request wait."""
-        if self.is_stopped or self._blocker or self._sending or len(self._jobs) >= self._window:
+        if self.is_stopped or self._blocker or len(self._jobs) >= self._window:
             return False
         unsent = len(self.output)
         return unsent < SMALL_BYTES_MAX or (
@@ -173,7 +178,7 @@ class Pipeline:
 
     def advance(self) -> None:
         """Start the commands that may start, and move finished replies to `output`."""
-        has_unsent_commands = not self.needs_input or self._blocker or self._sending
+        has_unsent_commands = not self.needs_input or self._blocker or self._waiting
         if has_unsent_commands and self._gateway.stalls.waited_ms() >= self._gateway.settings.timeout_ms:
             self._stale_until = self.parser.received_bytes
         self._resume()
@@ -198,7 +203,7 @@ class Pipeline:
 
     def interrupt(self) -> None:
         """Answer the commands in progress with errors, without waiting for their results."""
-        self._sending = None
+        self._waiting.clear()
         for job in self._jobs:
             if job.reply is None:
                 if job.task is not None:
@@ -238,12 +243,11 @@ class Pipeline:
         if self.refusal is not None:
             self._finish(job, self.refusal)
             return False
-        is_ordered = self._gateway.settings.strict and (len(self._jobs) > 1 or offset < self._skipped_until)
-        if not is_ordered and self._start_single(job, arguments):
+        if len(self._jobs) == 1 and offset >= self._skipped_until and self._start_single(job, arguments):
             return True
         block = self.session.block
         try:
-            job.name, step = _dispatch(self.session, arguments)
+            job.name, step = dispatch(self.session, arguments)
             if block is not None and job.name == b"exec":
                 self._resize(job, block.buffered_bytes)
             self._take(job, step)
@@ -264,13 +268,13 @@ class Pipeline:
             transactions.discard(session, [name])
         gateway.metrics.shed += 1
         gateway.metrics.command(name, "unavailable")
-        self._jobs.append(Job(offset, 0, reply=SHED))
+        self._jobs.append(Job(offset, 0, reply=SHED, has_failed=True))
         return True
 
     def _start_single(self, job: Job, arguments: Arguments) -> bool:
-        """Start a data command without a `Fanout` if the database accepts it as single. Otherwise return False."""
+        """Start a data command at a lower cost if the database accepts it as single. Otherwise return False."""
         session, gateway, name = self.session, self._gateway, arguments[0].lower()
-        if name not in COMMANDS or self.caller.running >= self._window:
+        if name not in COMMANDS:
             return False
         if session.block or session.subscriptions or not session.is_authenticated:
             return False
@@ -278,13 +282,13 @@ class Pipeline:
             operations = plan(arguments).operations
             operation, on_result = operations[0], partial(self._on_single_result, job)
             may_be_stale = operation.writes and (job.offset < self._stale_until or gateway.stalls.waited_ms())
-            if may_be_stale or len(operations) > 1 or operation.key in gateway.write_delays:
+            if may_be_stale or len(operations) > 1 or type(operation) is not Operation:
                 return False
             if not gateway.database.try_single(session.token, session.number, operation, on_result):
                 return False
         except Exception:  # Nothing was sent. The general path fails in the same way, and reports the failure.
             return False
-        job.name, job.writes, self._key = name, operation.writes, operation.key
+        job.name, job.may_have_written, self._key = name, operation.writes, operation.key
         self.caller.on_started()
         return True
 
@@ -304,8 +308,10 @@ class Pipeline:
 
     def _take(self, job: Job, step: Step) -> None:
         """Begin the step that leads to a job's reply."""
-        if isinstance(step, (Plan, Conditional)):
-            self._take_plan(job, step)
+        if isinstance(step, Plan):
+            self._take_plan(job, step, None)
+        elif isinstance(step, Conditional):
+            self._take_plan(job, step.plan, step.conditions)
         elif isinstance(step, Barrier):
             job.barrier, self._blocker = step, job
         elif isinstance(step, Hangup):
@@ -315,64 +321,84 @@ class Pipeline:
         else:
             self._finish(job, step)
 
-    def _take_plan(self, job: Job, step: Plan | Conditional) -> None:
-        """Start a plan, or make it wait. A plan that waits returns here once its job is the first.
+    def _take_plan(self, job: Job, planned: Plan, conditions: Conditions | None) -> None:
+        if not planned.operations:
+            return self._finish(job, planned.combine([]))
+        access = _access_of(planned, conditions, self.session.number, job.size)
+        self._waiting.append(Work(job, planned, conditions, access))
+        if self._blocker is job:
+            self._blocker = None
 
-        Raises:
-            CommandError: The plan writes several keys, or follows a failed command.
-        """
-        planned, condition = (step, None) if isinstance(step, Plan) else (step.plan, step.condition)
-        fanout, settings = Fanout(self.session, planned, condition), self._gateway.settings
-        if settings.strict:
-            keys = {operation.key for operation in planned.operations}
-            if len(keys) > 1 and fanout.writes:
-                raise Refusal(NOT_ATOMIC)
-            if job.offset < self._skipped_until:
-                raise CommandError(SKIPPED)
-            if job is not self._jobs[0] and keys != {self._key}:
-                self._key = b""
-                if condition is not None or fanout.writes:
-                    return self._take(job, Barrier(lambda: step))
-                job.read, job.barrier = planned, Barrier(self._join_reads)
-                return
-            # A write waits while a snapshot of its key is repeated. A job that has a task has already waited.
-            if fanout.writes and not job.task and (delay := self._gateway.write_delays.get(min(keys))):
-                return self._take(job, Barrier(partial(_after, delay, step)))
-            if len(keys) > 1:
-                fanout = Snapshot(self.session, planned, retry_ms=0 if job.joined else settings.timeout_ms)
-            self._key = keys.pop() if len(keys) == 1 and job is self._jobs[-1] else b""
-            if self._blocker is job:
-                self._blocker = None
-        job.fanout, self._sending = fanout, job
-        if condition is None and self._can_be_extra(planned):
-            self._count_extra(job, is_extra=True)
+    def _start_waiting(self) -> bool:
+        """Act on the verdict for the first waiting plan. Return False if it must keep waiting."""
+        waiting = self._waiting
+        job = waiting[0].job
+        refusal = self._refusal_of(job, writes=waiting[0].access.writes)
+        running = None if job is self._jobs[0] else self._key
+        verdict, count = decide(map(_access_in, waiting), running, may_run=not refusal, can_join=self._can_join)
+        if verdict is Verdict.WAIT:
+            return False
+        group = waiting[:count]
+        del waiting[:count]
+        try:
+            if verdict is Verdict.REFUSE:
+                self._finish(job, refusal)
+            else:
+                self._submit(group)
+        except Exception as error:
+            for work in group:
+                self._on_exception(work.job, error)
+        return True
 
-    def _join_reads(self) -> Plan:
-        """Return the plan for the first job, which is a read, and for the reads that follow it."""
-        reads = [*takewhile(lambda job: job.read and not job.runs_alone, self._jobs[:WINDOW])] or self._jobs[:1]
-        plans = [job.read for job in reads if job.read]
-        self._jobs[0].joined = len(plans) - 1
-        return join_plans(plans) if len(plans) > 1 else plans[0]
+    def _refusal_of(self, job: Job, *, writes: bool) -> Error | None:
+        if job.offset < self._skipped_until:
+            return SKIPPED
+        return STALE if writes and job.offset < self._stale_until else None
 
-    def _conclude(self, job: Job, reply: Reply) -> None:
-        """Answer a job whose fanout has ended. Repeat joined reads that fail where each alone might not.
+    def _can_join(self, index: int) -> bool:
+        keys = keys_of(self._waiting[index].plan.operations)
+        return self._gateway.database.can_join_write(self.session.token, self.session.number, keys)
 
-        The reads of the keys that changed then run alone, or all reads if the failure had another cause.
-        """
-        is_outage = (
-            isinstance(reply, Error) and reply.text.startswith(b"TRYAGAIN") and reply not in (CHANGING, NO_MEMORY)
-        )
-        if not job.joined or is_outage:
-            self._finish(job, reply)
-        elif isinstance(reply, list):
-            for each, own in zip(self._jobs, reply, strict=False):
-                self._finish(each, own)
-        else:
-            job.barrier = Barrier(self._join_reads)
-            changed = job.fanout.changed_keys if isinstance(job.fanout, Snapshot) else set()
-            for each in self._jobs[: job.joined + 1]:
-                assert each.read is not None
-                each.runs_alone = not changed or any(operation.key in changed for operation in each.read.operations)
+    def _submit(self, group: list[Work]) -> None:
+        """Start one plan, or several joined ones."""
+        session, first, is_joined = self.session, group[0], len(group) > 1
+        operations = [each for work in group for each in work.plan.operations] if is_joined else first.plan.operations
+        if not (is_joined or first.conditions) and self._can_be_extra(first.plan):
+            self._count_extra(first.job, is_extra=True)
+        database = self._gateway.database
+        future = database.execute(session.token, session.number, operations, first.conditions, is_joined=is_joined)
+        self._key = b"" if is_joined else first.access.key
+        for work in group:
+            work.job.may_have_written = work.access.writes
+        count = 1 if self._key else len(operations)
+        self.caller.on_started(count)
+        future.add_done_callback(partial(self._on_result, group, count))
+
+    def _on_result(self, group: list[Work], count: int, future: "asyncio.Future[list[Reply] | None]") -> None:
+        """Answer a group. If one of several commands may be to blame for its failure, run each alone instead."""
+        self.caller.on_finished(count)
+        error = future.exception()
+        is_answered = group[0].job.reply is not None  # By `interrupt`.
+        if len(group) > 1 and not is_answered and isinstance(error, CommandError) and error.may_blame_one_command:
+            for work in group:
+                work.access.runs_alone = True
+                work.job.may_have_written = False
+            self._waiting[:0] = group
+        elif not is_answered:
+            self._answer(group, future)
+        self._on_progress(not self.caller.running or group[0].job.size > SMALL_BYTES_MAX)
+
+    def _answer(self, group: list[Work], future: "asyncio.Future[list[Reply] | None]") -> None:
+        end = 0
+        for work in group:
+            start = end
+            end += len(work.plan.operations)
+            try:
+                replies = future.result()
+                self._gateway.isolation.has_served_command = True
+                self._finish(work.job, NULL_ARRAY if replies is None else work.plan.combine(replies[start:end]))
+            except Exception as error:
+                self._on_exception(work.job, error)
 
     def _can_be_extra(self, planned: Plan) -> bool:
         if len(planned.operations) != 1 or self._gateway.extra_jobs >= EXTRA_JOBS_MAX:
@@ -389,70 +415,28 @@ class Pipeline:
         self._gateway.extra_jobs += change
 
     def _resume(self) -> None:
-        """Collect the finished replies, and continue the job that later requests wait for."""
+        """Collect the finished replies, and start the jobs that have waited for them."""
         jobs = self._jobs
         while True:
-            if self._sending is not None:
-                self._send(self._sending)
             while jobs and (reply := jobs[0].reply) is not None:
-                if reply.startswith((b"-TRYAGAIN", b"-UNKNOWN")) and jobs[0].offset >= self._skipped_until:
+                if jobs[0].has_failed and jobs[0].offset >= self._skipped_until:
                     self._skipped_until = self.parser.received_bytes
                 self._jobs_bytes -= jobs.pop(0).size
                 self.output += reply
-            if not jobs or jobs[0].barrier is None:
+            if jobs and jobs[0].barrier is not None:
+                self._run_barrier(jobs[0], jobs[0].barrier)
+            elif not (self._waiting and self._start_waiting()):
                 return
-            self._run_barrier(jobs[0], jobs[0].barrier)
-
-    def _send(self, job: Job) -> None:
-        fanout = job.fanout
-        assert fanout is not None
-        if job.offset < self._stale_until and fanout.unsent and fanout.writes:
-            fanout.fail(STALE)
-        try:
-            while fanout.unsent and self.caller.running < self._window:
-                group, future = fanout.send_next()
-                self.caller.on_started()
-                future.add_done_callback(partial(self._on_result, job, group))
-            if not fanout.unsent:
-                self._sending = None
-                if not fanout.running:
-                    self._conclude(job, fanout.reply())
-        except Exception as error:
-            self._on_exception(job, error)
-
-    def _on_result(self, job: Job, group: Group, future: Pending) -> None:
-        self.caller.on_finished()
-        fanout = job.fanout
-        if fanout is None:  # The job was answered early.
-            _ignore_result(future)
-        else:
-            try:
-                counted = fanout.reply_bytes
-                fanout.on_result(group, future)
-                if not fanout.running and not fanout.unsent:
-                    self._conclude(job, fanout.reply())
-                else:
-                    if fanout.unsent:  # A snapshot sends several rounds.
-                        self._sending = job
-                    self._resize(job, job.size + fanout.reply_bytes - counted)
-                    is_large_read = fanout.reply_bytes > SMALL_BYTES_MAX and not fanout.may_have_written
-                    if is_large_read and self._gateway.buffers.is_exhausted:
-                        fanout.fail(NO_MEMORY)
-            except Exception as error:
-                self._on_exception(job, error)
-        self._on_progress(not self.caller.running or job.size > SMALL_BYTES_MAX)
 
     def _run_barrier(self, job: Job, barrier: Barrier) -> None:
         job.barrier = None
-        if barrier.writes and job.offset < self._stale_until:
-            self._finish(job, STALE)
+        if barrier.writes and (refusal := self._refusal_of(job, writes=True)):
+            self._finish(job, refusal)
             return
         try:
-            if barrier.writes and self._gateway.settings.strict and job.offset < self._skipped_until:
-                raise CommandError(SKIPPED)
             step = barrier.run()
             if isinstance(step, Coroutine):
-                job.task, job.writes = asyncio.create_task(step), barrier.writes
+                job.task, job.may_have_written = asyncio.create_task(step), barrier.writes
                 job.task.add_done_callback(partial(self._on_task_done, job))
             else:
                 self._take(job, step)
@@ -500,26 +484,29 @@ class Pipeline:
             return
         self._jobs_bytes += size - job.size
         job.reply, job.size = encoded, size
-        job.barrier = job.task = job.fanout = None
+        job.barrier = job.task = None
         if job.is_extra:
             self._count_extra(job, is_extra=False)
         if self._blocker is job:
             self._blocker = None
-        if self._sending is job:
-            self._sending = None
         if job.name:
             self._gateway.metrics.command(job.name, outcome_of(reply.text) if type(reply) is Error else "ok")
-        if type(reply) is Error and reply.text == OVERLOADED:
-            self._gateway.shedder.on_refusal(now_ms())
-        if type(reply) is Error and reply.is_refusal:
-            self._gateway.refusals.report(job.name, reply.text)
-        if type(reply) is Error and reply.is_denial:
-            self._gateway.tokens.report_denial(reply.text.decode())
+        if type(reply) is Error:
+            job.has_failed = bool(reply.failure)
+            self._report(job.name, reply)
         if job.name == b"watch" and self.session.has_failed_watch:
             if isinstance(reply, Error):
                 self._unwatched_until = self.parser.received_bytes
             elif job.offset >= self._unwatched_until:  # The client has started over.
                 self.session.has_failed_watch = False
+
+    def _report(self, name: bytes, error: Error) -> None:
+        if error.failure == "overloaded":
+            self._gateway.shedder.on_refusal(now_ms())
+        if error.is_refusal:
+            self._gateway.refusals.report(name, error.text)
+        if error.is_denial:
+            self._gateway.tokens.report_denial(error.text.decode())
 
     def _has_large_backlog(self, job: Job) -> bool:
         return len(self.output) + self._jobs_bytes - job.size >= SMALL_BYTES_MAX
@@ -529,54 +516,17 @@ class Pipeline:
         job.size = size
 
 
-async def _after(delay: "asyncio.Task[object]", step: Step) -> Step:
-    await asyncio.shield(delay)  # Other writes share the delay.
-    return step
+def _access_of(planned: Plan, conditions: Conditions | None, number: int, size: int) -> Access:
+    operations = planned.operations
+    if len(operations) == 1 and type(first := operations[0]) is Operation and not conditions:  # A shortcut.
+        return Access(first.key, first.writes, 1, size)
+    keys = keys_of(operations)
+    is_on_one_key = len(keys) == 1 and (not conditions or conditions.keys() == {(number, operations[0].key)})
+    cost = max(len(keys), sum(SCRIPT_COST if is_script(each) else 1 for each in operations))
+    writes = any(each.writes for each in operations)
+    return Access(operations[0].key if is_on_one_key else b"", writes, cost, size, runs_alone=bool(conditions))
 
 
 def _ignore_result(future: "asyncio.Future[Any]") -> None:
     if not future.cancelled():
         future.exception()  # Otherwise asyncio logs the exception.
-
-
-def _dispatch(session: Session, arguments: Arguments) -> tuple[bytes, Step]:
-    """Return the command's name for the metrics, and the step that produces its reply."""
-    row = find_row(arguments)
-    try:
-        if row is None:
-            return UNSUPPORTED, _refuse_unsupported(session, arguments)
-        if len(arguments) != row.arity:
-            check_arity(row.name.decode(), row.arity, len(arguments))
-        if row.needs_authentication and not session.is_authenticated:
-            raise Denial(NOT_AUTHENTICATED)
-        if session.subscriptions:
-            discovery.check_allowed_while_subscribed(session, row.name)
-        if session.block is not None and row.kind is not Kind.CONTROL:
-            return row.name, transactions.enqueue(session.block, row, arguments)
-        return row.name, _step_of(session, row, arguments)
-    except CommandError as error:
-        return row.name if row else UNSUPPORTED, transactions.reject(session, row, error.reply)
-
-
-def _step_of(session: Session, row: Row, arguments: Arguments) -> Step:
-    if row.kind is Kind.DATA:
-        return plan(arguments)
-    if row.kind is Kind.CONTROL:
-        return CONTROLS[row.name](session, arguments)
-    if row.kind is Kind.SCRIPT:
-        scripts, token, number = session.gateway.scripts, session.token, session.number
-        return scripts.plan_cached(token, number, arguments) or Barrier(partial(scripts.plan, token, number, arguments))
-    assert row.handler is not None
-    return Barrier(partial(row.handler, session, arguments), row.writes)
-
-
-def _refuse_unsupported(session: Session, arguments: Arguments) -> Hangup:
-    """Close the connection if the request is HTTP, whose body a web page could fill with commands.
-
-    Raises:
-        CommandError: The request is any other unsupported command.
-    """
-    name = arguments[0].lower()
-    if name != b"post" and not name.startswith(b"host:"):
-        raise report_unsupported(session.gateway, arguments)
-    return Hangup(Error(b"ERR this port speaks the Redis protocol, not HTTP: use the HTTP port"))

@@ -28,13 +28,6 @@ from zdynamo.gateways.shared.stall_guard import StallDetector
 from zdynamo.gateways.shared.tokens import TokenVerifier
 
 CONNECTIONS_MAX = 10_000  # A further connection gets an error and is closed.
-# Nodes remember a deletion for a minute (`NodeLimits.receipt_ms`). For this long, an absent key that looks unchanged
-# cannot have been created and deleted.
-ABSENCE_MS = 50_000
-NOT_ATOMIC = (
-    "CROSSSLOT a write that involves several keys cannot be atomic: use one key at a time, "
-    "or set redis.strict = false to allow it without atomicity"
-)
 
 
 class Gateway:
@@ -58,7 +51,6 @@ class Gateway:
         self.shedder = Shedder(log)
         self.buffers = BufferBudget()
         self.extra_jobs = 0  # The commands in progress that count towards no connection's window.
-        self.write_delays: dict[bytes, asyncio.Task[object]] = {}  # By key, while a read of several keys is repeated.
         self.connections_max = limit_connections(CONNECTIONS_MAX)
         self.client_ids = itertools.count(1)
         self.started_at_s = time.monotonic()
@@ -66,7 +58,6 @@ class Gateway:
         self.port = 0  # Known once the server runs.
         self.connections_received = 0
         self.commands_before_start = metrics.commands_total()  # The metrics outlive a process that crashed.
-        self.has_logged_multi_key_block = False
 
     async def close(self) -> None:
         await self.scripts.close()
@@ -88,10 +79,8 @@ class Block:
 
 
 class Watch(NamedTuple):
-    """A watched key, and its state at the time of WATCH."""
+    """The state of a watched key at the time of WATCH."""
 
-    number: int
-    key: bytes
     condition: Condition
     read_at_ms: int  # The monotonic time of the latest read that found this state.
 
@@ -108,7 +97,7 @@ class Session:
     number: int = 0  # The selected database.
     name: bytes = b""
     block: Block | None = None
-    watch: Watch | None = None
+    watches: dict[tuple[int, bytes], Watch] = field(default_factory=dict)  # By database and key.
     has_failed_watch: bool = False  # The client may rely on a condition that does not exist, so EXEC fails.
     subscriptions: Subscriptions | None = None  # None unless the connection is subscribed.
     has_asked_for_master: bool = False  # If so, its subscriptions also receive reminders.
@@ -122,4 +111,5 @@ class Session:
             self.flush.reschedule(0)
 
     def unwatch(self) -> None:
-        self.watch, self.has_failed_watch = None, False
+        self.watches = {}
+        self.has_failed_watch = False

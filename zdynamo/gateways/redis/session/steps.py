@@ -7,16 +7,16 @@ from typing import Any, TypeAlias, final
 from msgspec import Struct
 
 from zdynamo.gateways.redis.commands import Plan
-from zdynamo.gateways.redis.database.requests import Condition
+from zdynamo.gateways.redis.database.requests import Conditions
 from zdynamo.gateways.redis.replies import Reply
 
 
 @final
 class Conditional(Struct, frozen=True):
-    """A plan for one key that runs only if the key is unchanged. Otherwise the reply is a null array."""
+    """A plan that runs only if the watched keys are unchanged. Otherwise the reply is a null array."""
 
     plan: Plan
-    condition: Condition
+    conditions: Conditions
 
 
 @final

@@ -14,7 +14,6 @@ from zdynamo.gateways.redis.database.keyspace import ARITIES
 from zdynamo.gateways.redis.replies import OK, CommandError, Reply
 from zdynamo.gateways.redis.session import discovery, keyless
 from zdynamo.gateways.redis.session.info import info
-from zdynamo.gateways.redis.session.rename import rename
 from zdynamo.gateways.redis.session.state import Gateway, Session
 
 QUOTED_BYTES_MAX = 128  # An error quotes this much of an unknown command's name, and of its arguments.
@@ -76,7 +75,6 @@ ROWS = (
         Row(name, ARITIES[name], handler=partial(_flush, _keyspace), writes=True, is_allowed_in_block=False)
         for name in (b"flushdb", b"flushall")
     ),
-    *(Row(name, 3, handler=rename, writes=True, is_allowed_in_block=False) for name in (b"rename", b"renamenx")),
     Row(b"eval", -3, Kind.SCRIPT),
     Row(b"evalsha", -3, Kind.SCRIPT),
     Row(b"script|load", 3, handler=_script),

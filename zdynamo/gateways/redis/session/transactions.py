@@ -1,24 +1,25 @@
-"""MULTI blocks and WATCH. A block runs as one plan, and can require that one key is unchanged."""
+"""MULTI blocks and WATCH. A block runs as one plan, and can require that the watched keys are unchanged."""
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine
 from functools import partial
 from typing import Any
 
 from zdynamo.common.system import monotonic
 from zdynamo.gateways.redis.commands import COMMANDS, Arguments, Plan, plan
 from zdynamo.gateways.redis.commands.operations import EMPTY_KEY, constant_plan
-from zdynamo.gateways.redis.database.requests import Condition
+from zdynamo.gateways.redis.database.requests import Condition, Conditions
+from zdynamo.gateways.redis.database.transactions import ABSENCE_MS
 from zdynamo.gateways.redis.replies import NULL_ARRAY, OK, QUEUED, CommandError, Error, Refusal, Reply
 from zdynamo.gateways.redis.resp import ARGUMENTS_MAX, REQUEST_BYTES_MAX
 from zdynamo.gateways.redis.scripting.scripts import ScriptOperation, time_plan
-from zdynamo.gateways.redis.session.state import ABSENCE_MS, Block, Gateway, Session, Watch
+from zdynamo.gateways.redis.session.state import Block, Gateway, Session, Watch
 from zdynamo.gateways.redis.session.steps import Barrier, Conditional, Step, join_plans
 from zdynamo.gateways.redis.session.table import Kind, Row, find_row
+from zdynamo.protocol.transactions import TRANSACTION_KEYS_MAX
 
 RENEW_AFTER_MS = 25_000  # The watch of an absent key would otherwise lapse after `ABSENCE_MS`.
 UNWATCHED = Error(b"EXECABORT Transaction discarded because the preceding WATCH failed.")
-OTHER_KEY = "CROSSSLOT a block after WATCH may use only the watched key: keep related data in one hash"
 
 
 def multi(session: Session, arguments: Arguments) -> Step:
@@ -42,38 +43,39 @@ def watch(session: Session, arguments: Arguments) -> Step:
 
 
 async def _watch(session: Session, keys: set[bytes]) -> Reply:
+    """Watch further keys. Watching a key again must not hide a change since the first WATCH."""
+    names, now_ms = [(session.number, key) for key in keys], monotonic.now_ms()
+    names = [name for name in names if name not in session.watches]
     try:
-        session.watch = await _begin_watch(session, keys)
+        if b"" in keys:
+            raise Refusal(EMPTY_KEY)
+        if len(session.watches) + len(names) > TRANSACTION_KEYS_MAX:
+            raise Refusal(f"ERR a connection can watch at most {TRANSACTION_KEYS_MAX} keys: watch fewer")
+        conditions = await _read_conditions(session, names)
     except Exception:
         session.has_failed_watch = True
         raise
+    session.watches |= {name: Watch(condition, now_ms) for name, condition in conditions.items()}
     return OK
 
 
-async def _begin_watch(session: Session, keys: set[bytes]) -> Watch:
-    key, number, watched = keys.pop(), session.number, session.watch
-    if keys or (watched and (watched.number, watched.key) != (number, key)):
-        raise Refusal("CROSSSLOT a connection can watch only one key: keep related data in one hash")
-    if not key:
-        raise Refusal(EMPTY_KEY)
-    if watched:  # Watching the key again must not hide a change since the first WATCH.
-        return watched
-    now_ms = monotonic.now_ms()
-    return Watch(number, key, await session.gateway.database.condition(session.token, number, key), now_ms)
+async def _read_conditions(session: Session, names: Collection[tuple[int, bytes]]) -> Conditions:
+    reads = [session.gateway.database.condition(session.token, *name) for name in names]
+    return dict(zip(names, await asyncio.gather(*reads), strict=True))
 
 
-def renew_watch(session: Session) -> None:
-    """Read a watched absent key again if that is due, and extend the watch if it is unchanged. Call this often."""
-    watched, now_ms = session.watch, monotonic.now_ms()
-    if not watched or watched.condition.version or now_ms < watched.read_at_ms + RENEW_AFTER_MS or _has_lapsed(watched):
-        return
+def renew_watches(session: Session) -> None:
+    """Read watched absent keys again if that is due, and extend the watches of unchanged ones. Call this often."""
 
-    def on_read(read: "asyncio.Future[Condition]") -> None:
+    def on_read(name: tuple[int, bytes], watched: Watch, read: "asyncio.Future[Condition]") -> None:
         is_unchanged = not read.cancelled() and not read.exception() and read.result() == watched.condition
-        if is_unchanged and session.watch is watched and not _has_lapsed(watched):
-            session.watch = watched._replace(read_at_ms=now_ms)
+        if is_unchanged and session.watches.get(name) is watched and not _has_lapsed(watched):
+            session.watches[name] = watched._replace(read_at_ms=now_ms)
 
-    session.gateway.database.condition(session.token, watched.number, watched.key).add_done_callback(on_read)
+    now_ms = monotonic.now_ms()
+    for name, watched in session.watches.items():
+        if not watched.condition.version and now_ms >= watched.read_at_ms + RENEW_AFTER_MS and not _has_lapsed(watched):
+            session.gateway.database.condition(session.token, *name).add_done_callback(partial(on_read, name, watched))
 
 
 def _has_lapsed(watched: Watch) -> bool:
@@ -107,7 +109,7 @@ def reject(session: Session, row: Row | None, error: Error) -> Error:
 
 def execute(session: Session, arguments: Arguments) -> Step:
     """End the block, and return the step that runs it."""
-    block, watched, has_failed_watch = session.block, session.watch, session.has_failed_watch
+    block, watches, has_failed_watch = session.block, session.watches, session.has_failed_watch
     if block is None:
         return Error(b"ERR EXEC without MULTI")
     _end_block(session)
@@ -115,13 +117,14 @@ def execute(session: Session, arguments: Arguments) -> Step:
         return Error(b"EXECABORT Transaction discarded because of previous errors.")
     if has_failed_watch:
         return UNWATCHED
-    if watched and _has_lapsed(watched):
+    if any(map(_has_lapsed, watches.values())):
         return NULL_ARRAY
+    conditions = {name: watched.condition for name, watched in watches.items()}
     plans = [_plan_without_io(session, command) for command in block.commands]
     ready = [each for each in plans if each is not None]
-    if len(ready) == len(plans) and (watched is None or any(each.operations for each in ready)):
-        return _merge(session, ready, watched)
-    return Barrier(partial(_plan_with_io, session, block.commands, watched))
+    if len(ready) == len(plans) and (not conditions or any(each.operations for each in ready)):
+        return _merge(session, ready, conditions)
+    return Barrier(partial(_plan_with_io, session, block.commands, conditions))
 
 
 def _end_block(session: Session) -> None:
@@ -142,23 +145,22 @@ def _plan_without_io(session: Session, arguments: Arguments) -> Plan | None:
     return None
 
 
-async def _plan_with_io(session: Session, commands: list[Arguments], watched: Watch | None) -> Step:
+async def _plan_with_io(session: Session, commands: list[Arguments], conditions: Conditions) -> Step:
     """Run the keyless commands and load the scripts, in order, and then return the step for the keys."""
-    database = session.gateway.database
-    if watched and await database.condition(session.token, watched.number, watched.key) != watched.condition:
-        return NULL_ARRAY  # Checked first, so that no keyless command runs. The commit checks the condition again.
+    if conditions and await _read_conditions(session, conditions) != conditions:
+        return NULL_ARRAY  # Checked first, so that no keyless command runs. The commit checks them again.
     plans, script_key = [], b""
     for arguments in commands:
         try:
             planned = _plan_without_io(session, arguments) or await _plan_slowly(session, arguments, script_key)
         except CommandError as error:
-            if error.reply.text.startswith((b"TRYAGAIN", b"UNKNOWN")):
+            if error.reply.failure:
                 raise  # An outage must not make the block run without one of its commands.
             planned = constant_plan(error.reply)
         plans.append(planned)
         if planned.operations and isinstance(planned.operations[0], ScriptOperation):
             script_key = planned.operations[0].key
-    return _merge(session, plans, watched)
+    return _merge(session, plans, conditions)
 
 
 async def _plan_slowly(session: Session, arguments: Arguments, script_key: bytes) -> Plan:
@@ -174,15 +176,10 @@ async def _plan_slowly(session: Session, arguments: Arguments, script_key: bytes
     return constant_plan(await reply if isinstance(reply, Coroutine) else reply)
 
 
-def _merge(session: Session, plans: list[Plan], watched: Watch | None) -> Step:
-    """Return one plan whose reply is the list of the plans' replies, or an error if the keys are not allowed."""
-    keys = {operation.key for each in plans for operation in each.operations}
-    if watched and keys and (keys != {watched.key} or session.number != watched.number):
-        return Refusal(OTHER_KEY).reply
-    if len(keys) > 1 and not session.gateway.settings.strict:
-        _count_multi_key_block(session.gateway, len(keys))
+def _merge(session: Session, plans: list[Plan], conditions: Conditions) -> Step:
+    """Return one plan whose reply is the list of the plans' replies."""
     joined = join_plans(plans, partial(_report_refusals, session.gateway))
-    return Conditional(joined, watched.condition) if watched else joined
+    return Conditional(joined, conditions) if conditions else joined
 
 
 def _report_refusals(gateway: Gateway, replies: list[Reply]) -> Reply:
@@ -190,10 +187,3 @@ def _report_refusals(gateway: Gateway, replies: list[Reply]) -> Reply:
         if isinstance(reply, Error) and reply.is_refusal:
             gateway.refusals.report(b"exec", reply.text)
     return replies
-
-
-def _count_multi_key_block(gateway: Gateway, key_count: int) -> None:
-    gateway.metrics.multi_key_blocks += 1
-    if not gateway.has_logged_multi_key_block:
-        gateway.has_logged_multi_key_block = True
-        gateway.log.note("warning", "redis.multi_key_block", {"keys": key_count})
