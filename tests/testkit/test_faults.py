@@ -8,6 +8,7 @@ from datetime import timedelta
 
 import pytest
 
+from zdynamo import Increment
 from zdynamo.errors import BatchFailed, ConditionFailed, DeadlineExceeded, LockLost, OutcomeUnknown, RequestError
 
 DAY_MS = 86_400_000
@@ -49,6 +50,49 @@ def test_each_kind_of_write_is_applied_once_although_its_response_is_lost(cluste
 
         assert is_lost(write) and lost.is_set()
         assert handle.get("k").value == expected
+
+
+@pytest.mark.parametrize(("fate", "seen"), [("applied", [2, 2]), ("never", [1, 1]), ("late", [1, 2])])
+def test_an_unknown_write_has_the_chosen_fate(cluster, fate, seen):
+    db, reader = cluster.client(), cluster.client()
+
+    for bucket, write in [
+        ("default", lambda key: db.put(key, 2)),
+        ("exact", lambda key: db.increment(key, bucket="exact")),
+        ("exact", lambda key: db.submit_put(key, 2, bucket="exact").result()),
+        ("exact", lambda key: db.transact([Increment(key, 1)], bucket="exact")),
+        ("counters", lambda key: db.counter_add(key, 1, bucket="counters")),
+    ]:
+        key = str(id(write))
+        db.counter_add(key, 1, bucket=bucket) if bucket == "counters" else db.put(key, 1, bucket=bucket)
+        cluster.lose_response(fate=fate)
+
+        assert is_lost(write, key)
+        assert not reader.get("another key", bucket=bucket)
+        assert [reader.get(key, bucket=bucket).value for _ in seen] == seen
+
+
+def test_late_writes_of_a_batch_follow_a_read_of_many_keys(cluster):
+    db = cluster.client()
+    for nth, fate in [(1, "late"), (2, "never"), (4, "late")]:
+        cluster.lose_response(nth, fate=fate)
+
+    with pytest.raises(BatchFailed) as failure:
+        db.put_many(dict.fromkeys("wxyz", 1))
+    stored = [[key for key, found in db.get_many([*"wxyz"]).items() if found] for _ in range(2)]
+
+    assert (list(failure.value.errors), stored) == ([*"wxz"], [["y"], [*"wyz"]])
+
+
+@pytest.mark.parametrize("fate", ["never", "late"])
+def test_a_lock_is_free_after_its_release_whatever_the_fate_of_a_lost_acquisition(cluster, fate):
+    db = cluster.client().bucket("exact")
+    cluster.lose_response(fate=fate)
+
+    with db.lock("job", ttl_ms=DAY_MS):
+        assert db.get("job")
+
+    assert not db.get("job") and not db.get("job")
 
 
 def test_only_successful_writes_to_the_bucket_count_towards_the_nth(cluster):
@@ -280,6 +324,7 @@ def test_an_invalid_fault_is_an_error_that_names_the_remedy(cluster):
         (lambda: cluster.isolate("x"), "no node x"),
         (lambda: cluster.split("ab", "b"), "the sides contain a, b, b: name each of a, b, c once"),
         (lambda: cluster.lose_response(0), "nth is 0: pass 1 for the next write"),
+        (lambda: cluster.lose_response(fate="lost"), "fate is 'lost': pass 'applied', 'never' or 'late'"),
         (lambda: cluster.lose_response("exact"), "nth is 'exact'"),
         (lambda: cluster.skip_time(-1), "ms is -1: pass a duration from 0"),
         (lambda: cluster.skip_time(timedelta.max), "to a hundred years"),

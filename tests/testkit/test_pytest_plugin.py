@@ -221,8 +221,7 @@ def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
 def test_the_django_example_passes_and_reaches_no_configured_cluster(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
     settings = """
-from zdynamo.testkit import Shape
-from zdynamo.testkit.cluster import InProcessCluster
+from zdynamo.testkit import InProcessCluster, Shape
 
 real = InProcessCluster(Shape(nodes=1, buckets={name: {"consistency": "linearizable"} for name in ("a", "b", "c")}))
 real.wait_until_ready()
@@ -269,8 +268,8 @@ def test_the_fastapi_example_fails_only_for_the_naive_checkout(pytester: pytest.
 
     result = pytester.runpytest_subprocess("--runxfail")
 
-    result.assert_outcomes(passed=1, failed=1)
-    result.stdout.fnmatch_lines(["E*assert 98 == (100 - 1)", "FAILED*ticket[[]naive]*"])
+    result.assert_outcomes(passed=3, failed=3)
+    result.stdout.fnmatch_lines(["E*assert 98 == (100 - 1)", *["FAILED*ticket[[]*naive*"] * 3])
 
 
 @pytest.mark.slow
@@ -336,3 +335,35 @@ def test_the_next(cluster, db):
 """
 
     outcome(pytester, tests).assert_outcomes(passed=1, failed=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fixture", ["zdynamo_cluster", "zdynamo_simulation"])
+def test_a_loss_that_was_planned_in_vain_fails_its_test(pytester: pytest.Pytester, fixture: str) -> None:
+    tests = f"""
+pytestmark = pytest.mark.zdynamo(nodes=1)
+
+@pytest.fixture
+def cluster({fixture}):
+    return {fixture}
+
+def test_misspelt(cluster):
+    lost = cluster.lose_response(bucket="crats")
+    cluster.client().put("k", 1, bucket="carts")
+    assert not lost.is_set()
+
+def test_unchecked(cluster):
+    cluster.lose_response(2)
+    cluster.client().put("k", 1)
+    cluster.heal()
+
+def test_checked(cluster):
+    lost = cluster.lose_response(2, bucket="carts")
+    cluster.client().put("k", 1, bucket="carts")
+    assert not lost.is_set()
+"""
+
+    result = outcome(pytester, tests)
+
+    result.assert_outcomes(passed=1, failed=2)
+    result.stdout.fnmatch_lines(["*_ test_misspelt _*", "*bucket 'crats'*", "*_ test_unchecked _*", "*never fired*"])

@@ -15,7 +15,7 @@ from zdynamo import errors, merge, testkit
 from zdynamo.client.aio import AsyncKeys
 from zdynamo.client.api.diagnostics import Report, Setting
 from zdynamo.client.blocking import Keys
-from zdynamo.testkit.cluster import InProcessCluster
+from zdynamo.testkit import InProcessCluster
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "python.md"
 WIDTH = 100  # A longer signature has one parameter per line.
@@ -108,7 +108,7 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
     ),
     "Test fixtures": (
         "The [fixture](../guide/testing.md) `zdynamo_cluster` is an `InProcessCluster`, and `zdynamo_simulation` is a\n"
-        "[`SimulatedCluster`](#simulatedcluster).",
+        "[`SimulatedCluster`](#simulatedcluster). Import both from `zdynamo.testkit`.",
         [InProcessCluster],
     ),
     "Simulator": (

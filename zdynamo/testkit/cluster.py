@@ -30,7 +30,7 @@ from zdynamo.server.threads.router import NodeFailed
 from zdynamo.simulation.network import OneWayLink
 from zdynamo.testkit.disk import MemoryDisk
 from zdynamo.testkit.faults import NodeClock, advance_client, check_skip, links_between
-from zdynamo.testkit.lost_responses import LostResponses
+from zdynamo.testkit.lost_responses import Fate, LostResponses
 from zdynamo.testkit.probes import change_member, missing, states, topology_of
 from zdynamo.testkit.shape import NODES_MAX, Shape
 
@@ -179,16 +179,21 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         self._cut |= links_between(sides, self._disks)
         self._is_disturbed = True
 
-    def lose_response(self, nth: int = 1, *, bucket: str | None = None) -> threading.Event:
-        """Apply the `nth` successful write from now, but make its call raise `OutcomeUnknown` immediately.
+    def lose_response(self, nth: int = 1, *, bucket: str | None = None, fate: Fate = "applied") -> threading.Event:
+        """Make the call of the `nth` write from now raise `OutcomeUnknown` immediately.
 
-        The writes of all clients count, or with `bucket` only those to that bucket. Each key of a batch counts as one
-        write, and so does a whole transaction. Failed conditions and lock renewals do not count.
+        Args:
+            nth: Each key of a batch counts as one write, and so does a whole transaction. Lock renewals do not count.
+                For the fate `applied`, nor do writes that fail, such as those with a false condition.
+            bucket: Count only the writes to this bucket. The writes of all clients count.
+            fate: The write is `applied` before the call raises, is `never` applied, or is applied `late`: after the
+                next get of one of its keys has read the old value, and before that get returns.
 
         Returns:
-            An event that is set once the response has been lost.
+            An event that is set once the response has been lost. With a fixture, the test fails if that never happens,
+            unless it has called the event's `is_set` and a client has used `bucket`.
         """
-        return self._lost_responses.plan(nth, bucket)
+        return self._lost_responses.plan(nth, bucket, fate)
 
     def heal(self) -> None:
         """Undo `isolate`, `split` and `lose_response`. Paused and stopped nodes are unaffected."""
@@ -302,6 +307,7 @@ class InProcessCluster(AbstractContextManager["InProcessCluster"]):
         for clock in self._clocks.values():
             clock.is_running.set()
         self.heal()
+        self._lost_responses.take_problems()  # A test that has failed for another reason leaves them.
 
     def _adopt(self, client: BaseClient, driver: Driver) -> None:
         """Register a client's new driver. If the client has no `context`, it is disconnected with the cluster."""

@@ -59,6 +59,14 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
             report.sections.append(("zdynamo simulation", "\n".join(lines)))
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Fail a test that has passed without the faults that it has planned."""
+    for cluster in (*getattr(item.config, CLUSTERS, []), *getattr(item, SIMULATIONS, [])):
+        if problems := cluster._lost_responses.take_problems():
+            pytest.fail(f"zdynamo: {problems[0]}", pytrace=False)
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_teardown(item: pytest.Item) -> None:
     """End a test's faults before its fixtures clean up, because other tests may share its clusters."""

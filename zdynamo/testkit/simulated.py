@@ -23,7 +23,7 @@ from zdynamo.simulation.simulator import CLIENT, Simulation
 from zdynamo.testkit import mechanisms
 from zdynamo.testkit.faults import check_skip, links_between
 from zdynamo.testkit.inspection import Inspector, Message, Ring, StoredCopy, Topic
-from zdynamo.testkit.lost_responses import LostResponses
+from zdynamo.testkit.lost_responses import Fate, LostResponses
 from zdynamo.testkit.mechanisms import Mechanism
 from zdynamo.testkit.shape import Shape
 from zdynamo.testkit.virtual_client import VirtualClient
@@ -193,17 +193,22 @@ class SimulatedCluster:
             self.simulation.network.cut.discard(link)
             self.simulation.network.slow.pop(link, None)
 
-    def lose_response(self, nth: int = 1, *, bucket: str | None = None) -> threading.Event:
-        """Apply the `nth` successful write from now, but make its call raise `OutcomeUnknown` immediately.
+    def lose_response(self, nth: int = 1, *, bucket: str | None = None, fate: Fate = "applied") -> threading.Event:
+        """Make the call of the `nth` write from now raise `OutcomeUnknown` immediately.
 
-        The writes of all clients count, or with `bucket` only those to that bucket. Each key of a batch counts as one
-        write, and so does a whole transaction. Failed conditions and lock renewals do not count.
+        Args:
+            nth: Each key of a batch counts as one write, and so does a whole transaction. Lock renewals do not count.
+                For the fate `applied`, nor do writes that fail, such as those with a false condition.
+            bucket: Count only the writes to this bucket. The writes of all clients count.
+            fate: The write is `applied` before the call raises, is `never` applied, or is applied `late`: after the
+                next get of one of its keys has read the old value, and before that get returns.
 
         Returns:
-            An event that is set once the response has been lost.
+            An event that is set once the response has been lost. With a fixture, the test fails if that never happens,
+            unless it has called the event's `is_set` and a client has used `bucket`.
         """
-        has_happened = self._lost_responses.plan(nth, bucket)
-        self._record_fault(f"lose the response to write {nth} from now")
+        has_happened = self._lost_responses.plan(nth, bucket, fate)
+        self._record_fault(f"lose the response to write {nth} from now ({fate})")
         return has_happened
 
     def heal(self) -> None:
