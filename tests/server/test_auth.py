@@ -10,6 +10,7 @@ from zdynamo import Client
 from zdynamo.admin.rpc import send_request
 from zdynamo.common.security.tokens import credentials_of
 from zdynamo.protocol.client import (
+    Announce,
     ChangeBucket,
     ChangeMember,
     Checkpoint,
@@ -67,6 +68,7 @@ REQUESTS: dict[type, ClientRequest] = {
     MeasureBuckets: MeasureBuckets(ID, ""),
     SampleTraffic: SampleTraffic(ID, "", 1_000, ("orders",)),
     ReadSlowLog: ReadSlowLog(ID, "", 10),
+    Announce: Announce(ID, "", "orders", "clear"),
     DescribeSettings: DescribeSettings(ID, ""),
     Modify: Modify(ID, "", 1, "orders", b"k", "counter"),
     Mutate: Mutate(ID, "", 1, "orders", b"k", "increment"),
@@ -85,7 +87,7 @@ REQUESTS: dict[type, ClientRequest] = {
 }
 LOOKING = {DescribeCluster, DescribeNode, MeasureBuckets, ReadSlowLog}
 READING = LOOKING | {SampleTraffic, Get, GetDigest, GetKeys, ListKeys, SurveyKeys, Explain, PollChanges}
-WRITING = READING | {Put, Delete, Touch, Mutate, Modify, WriteKeys, Transact}
+WRITING = READING | {Put, Delete, Touch, Mutate, Modify, WriteKeys, Transact, Announce}
 
 
 def shown(text: str) -> bytes:

@@ -20,6 +20,7 @@ from zdynamo.core.records.record import NOTHING_SEEN, VersionVector
 from zdynamo.protocol import client, cluster, codec, statistics
 from zdynamo.protocol.client import (
     Absent,
+    Announce,
     BucketChanged,
     BucketsMeasured,
     BucketUsage,
@@ -189,6 +190,7 @@ REQUESTS: list[tuple[str, ClientRequest]] = [
     ("recover partitions", RecoverPartitions(ID, "c1", 7, (3, 17))),
     ("sample the traffic for a second", SampleTraffic(ID, "", 1000)),
     ("read the slow log", ReadSlowLog(ID, "", 10)),
+    ("announce the end of a bulk deletion", Announce(ID, "", "carts", "delete_prefix", 202)),
     ("request the settings", DescribeSettings(ID, "")),
     ("start a search for buckets", MeasureBuckets(ID, "")),
     ("start to rebuild all Merkle trees", RebuildTrees(ID, "", -1, True)),

@@ -104,6 +104,7 @@ class LogEvent(Struct, frozen=True):
     fields: dict[str, object]
     level: str = "info"
     is_throttled: bool = False  # Any sender can cause the event, so its rate limit allows no burst.
+    token: bytes | None = None  # That of the request which has caused the event. Only its name is logged.
 
 
 def fields_of_key(key: bytes) -> dict[str, object]:

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 from support.nodes import CLUSTER, LoneNode, request_id, responses, view
 
-from zdynamo.core.events import Reply, ToRouter
+from zdynamo.core.events import LogEvent, Reply, ToRouter
 from zdynamo.protocol.client import ChangeMember, MemberChanged, Refused
 from zdynamo.protocol.layouts import MemberStatusChange
 from zdynamo.protocol.refusals import RefusalCause
@@ -49,7 +49,9 @@ def test_an_accepted_change_is_passed_to_the_membership(action, options, n, down
 
     effects = node.submit(ChangeMember(request_id(1), "", "b", action, **options))
 
-    assert effects == [ToRouter(CLUSTER, "a", expected), Reply(b"client", MemberChanged(request_id(1)))]
+    forced = LogEvent("destructive.started", {"action": "forced_removal", "member": "b"}, token=b"")
+    logged = [forced] if "accept_data_loss" in options else []
+    assert effects == [ToRouter(CLUSTER, "a", expected), Reply(b"client", MemberChanged(request_id(1))), *logged]
 
 
 @pytest.mark.parametrize("member", ["z", "a"])

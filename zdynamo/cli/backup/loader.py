@@ -3,7 +3,7 @@
 import asyncio
 import shlex
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import chain, groupby, islice, repeat
@@ -22,6 +22,7 @@ from zdynamo.cli.backup.jsonl import (
     describe_oversized_line,
     parse_line,
 )
+from zdynamo.client.api.announcements import announce
 from zdynamo.client.api.buckets.settings import BucketInfo
 from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.linearizable import make_compare_and_set
@@ -127,6 +128,7 @@ async def load_lines(
     parsed = _stop_at_other_format(_parse(lines, bucket, expected_bucket, limits.value_bytes_max))
     keys_max = BATCH_LINES
     batches = _batches(parsed, lambda: keys_max)
+    replaced = Counter[str]()  # By bucket, from the announcement of its start.
     while batch := await in_daemon_thread(lambda: next(batches, [])):  # Reading may block.
         started_at_ms = client._now_ms()
         if is_settings := batch[0].settings is not None:
@@ -134,14 +136,21 @@ async def load_lines(
             await asyncio.gather(*(create(line, line.settings) for line in batch if line.settings))
         else:
             batch = _up_to_wrong_type(batch, buckets, is_redirected=bool(bucket))
+            at_risk = [(line, line.stored.bucket) for line in batch if overwrites and line.stored and not line.error]
+            for name in sorted({name for _, name in at_risk} - replaced.keys()):
+                await client._run(announce("overwrite", name))
             await _write(client, sender, batch, buckets, overwrites=overwrites)
+            for line, name in at_risk:
+                replaced[name] += line.outcome == "replaced" and not line.error
             keys_max = min(BATCH_LINES_MAX, max(BATCH_LINES, LINES_PER_MS * (client._now_ms() - started_at_ms)))
         for line in batch:
             report(line)
         if any(line.is_fatal for line in batch):
-            return
+            break
         if throttle and not is_settings:
             await asyncio.sleep((client._now_ms() - started_at_ms) / 1000)
+    for name, count in replaced.items():
+        await client._run(announce("overwrite", name, count))
 
 
 def _parse(

@@ -24,6 +24,7 @@ from zdynamo.cli.console import (
 )
 from zdynamo.cli.options import standard_input
 from zdynamo.cli.outcomes import is_linearizable
+from zdynamo.client.api.announcements import announce
 from zdynamo.client.api.bulk_delete import delete_listed
 from zdynamo.client.api.bulk_sender import BulkSender
 from zdynamo.client.api.operations import delete_many, get_batch
@@ -77,6 +78,7 @@ def result_document(found: Value | ZdynamoError, *, exact: bool) -> dict[str, ob
 def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
     """Delete each key listed on standard input, and report how many existed."""
     deleted = absent = failed = unknown = 0
+    client._run(announce("delete_list", options["bucket"]))
     for results in _apply_to_input(client, delete_many, options):
         for key, result in results.items():
             is_unknown = isinstance(result, RequestError) and result.may_be_applied
@@ -87,6 +89,7 @@ def delete_lines(client: "Client", *, as_json: bool, **options: Any) -> None:
                 print(json.dumps({"key": json_value(key), **(problem or {"deleted": result})}))
             elif problem:
                 note(f"{key.decode(errors='replace')}: {result}")
+    client._run(announce("delete_list", options["bucket"], deleted))
     if not as_json:
         print(f"{counted(deleted, 'key')} deleted" + f", {absent} not found" * bool(absent))
     if failed:

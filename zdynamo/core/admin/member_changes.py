@@ -9,7 +9,7 @@ from functools import partial
 
 from zdynamo.common.plurals import counted, inflect
 from zdynamo.core.component import Component, Handlers
-from zdynamo.core.events import Effect, Reply, ToRouter
+from zdynamo.core.events import Effect, LogEvent, Reply, ToRouter
 from zdynamo.core.ring.layout import owners_min
 from zdynamo.core.ring.placement import UNAVAILABLE
 from zdynamo.protocol.client import ChangeMember, ConversionStarted, ConvertPlacement, MemberChanged, Refused, Topology
@@ -33,7 +33,11 @@ class MemberChanges(Component):
             return [Reply(client, refusal)]
         change = MemberStatusChange(request.member, STATUS[request.wish], request.wish == "leave" and not request.force)
         to_router = ToRouter(self._placement.view.cluster, self._placement.me, change)
-        return [to_router, Reply(client, MemberChanged(request.request))]
+        effects: list[Effect] = [to_router, Reply(client, MemberChanged(request.request))]
+        if request.wish == "remove" and request.accept_data_loss:
+            fields: dict[str, object] = {"action": "forced_removal", "member": self._placement.name_of(request.member)}
+            effects.append(LogEvent("destructive.started", fields, token=request.token))
+        return effects
 
     def on_convert(self, client: bytes, request: ConvertPlacement) -> list[Effect]:
         """Request the amendment that begins the conversion, unless it has begun."""

@@ -92,8 +92,10 @@ class BucketDrops(Service):
             self._reports = {}
         if drops or self._waiting:
             self._timer.by(self._step.now_ms)
+        # `Purge` receives the view next, and then forgets these counts.
+        dropped = {each.name: self._purge.progress(each.name).records for each in earlier if each not in drops}
         return [
-            *(LogEvent("bucket.dropped", {"bucket": each.name}) for each in earlier if each not in drops),
+            *(LogEvent("bucket.dropped", {"bucket": name, "count": count}) for name, count in dropped.items()),
             *(LogEvent("bucket.dropping", {"bucket": each.name}) for each in drops if each not in earlier),
         ]
 
@@ -130,6 +132,9 @@ class BucketDrops(Service):
                 effects.append(Reply(waiting.client, response))
             elif name not in self._buckets.dropping and not self._unreported(waiting):
                 starting.add(name)
+                if not waiting.is_proposed:
+                    fields: dict[str, object] = {"action": "drop", "bucket": name}
+                    effects.append(LogEvent("destructive.started", fields, token=waiting.request.token))
                 waiting.is_proposed = True
         collected = _collected(self._placement)
         finished = {name for name in collected if self._is_finished(name)}

@@ -46,7 +46,7 @@ class Recovery(Service):
         remaining = sorted(set(request.partitions).intersection(self._replica.votes.incomplete(self._placement)))
         effects: list[Effect] = [Reply(client, RecoveryProgress(request.request, tuple(remaining)))]
         if accepted := self._accept_loss(request.partitions):
-            effects.append(LogEvent("partitions.loss_accepted", {"count": accepted}, "warning"))
+            effects.append(LogEvent("partitions.loss_accepted", {"count": accepted}, "warning", token=request.token))
         if started := self._catch_up.force(remaining, request.min_token >> SEQUENCE_BITS):
-            effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning"))
+            effects.append(LogEvent("linearizable.recovering", {"count": started}, "warning", token=request.token))
         return effects

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence, Sized
 from functools import partial
 
+from zdynamo.client.api.announcements import announce
 from zdynamo.client.api.bulk_delete import send_batch
 from zdynamo.client.api.surveys import continuation, plan_surveys, surveyed_pages
 from zdynamo.client.api.validation import UNSENT
@@ -83,16 +84,25 @@ class Keyspace:
         topology = await self.describe(buckets)
         try:
             for bucket in buckets:
-                self.pages = PAGES_INITIAL
-                async for page in self._list(bucket, topology):
-                    for start in range(0, len(page), KEYS_IN_FLIGHT):
-                        await self._delete(bucket, page[start : start + KEYS_IN_FLIGHT])
+                await self._flush_bucket(bucket, topology)
         except CommandError as failure:
             if not self._has_deleted or failure.may_be_applied:
                 raise
             reason = failure.reply.text.partition(b" ")[2].decode()
             raise unknown(f"only some keys were deleted: {reason}") from None
         return OK
+
+    async def _flush_bucket(self, bucket: str, topology: Topology) -> None:
+        self.pages = PAGES_INITIAL
+        deleted = 0
+        async for page in self._list(bucket, topology):
+            if page and not deleted:
+                await self._client.run_steps(announce("flush", bucket, token=self._token))
+            for start in range(0, len(page), KEYS_IN_FLIGHT):
+                await self._delete(bucket, page[start : start + KEYS_IN_FLIGHT])
+            deleted += len(page)
+        if deleted:
+            await self._client.run_steps(announce("flush", bucket, deleted, self._token))
 
     async def _delete(self, bucket: str, keys: list[bytes]) -> None:
         deletes = [Delete(UNSENT, "", 0, bucket, key, token=self._token) for key in keys]
