@@ -11,6 +11,7 @@ from support.deadlines import SETUP_MS
 from support.secured import secured_node, token
 
 from zdynamo import AsyncClient, Client
+from zdynamo.client.api.announcements import announce
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.security.tokens import credentials_of
 from zdynamo.gateways.redis.database.keyspace import Keyspace
@@ -94,3 +95,7 @@ def test_an_action_that_destroys_nothing_is_not_logged(node):
         db.delete_prefix("absent/", bucket=BUCKET)
 
     assert logged(logs) == []
+
+
+def test_an_invalid_bucket_name_is_not_announced():
+    assert list(announce("delete_list", "\udcff")) == []
