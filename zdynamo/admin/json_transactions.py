@@ -6,6 +6,7 @@ from typing import Annotated, Any
 from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import asdict
 
+from zdynamo.client.api.transactions.calls import check_count
 from zdynamo.client.api.transactions.operations import (
     Append,
     Check,
@@ -22,6 +23,7 @@ from zdynamo.protocol.linearizable import INTEGER_MAX
 from zdynamo.protocol.transactions import TRANSACTION_KEYS_MAX
 
 Natural = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
+MAX_ITEMS = {"maxItems": TRANSACTION_KEYS_MAX}
 
 
 class OnKey(Struct, tag_field="op", forbid_unknown_fields=True, kw_only=True):
@@ -94,7 +96,10 @@ CLIENT_OPERATIONS: dict[type[OnKey], type[Operation]] = {
 class JsonTransaction(Struct, forbid_unknown_fields=True):
     """Operations on distinct keys of linearizable buckets. All take effect at one moment, or none does."""
 
-    operations: Annotated[list[JsonOperation], Meta(min_length=1, max_length=TRANSACTION_KEYS_MAX)]
+    operations: Annotated[list[JsonOperation], Meta(min_length=1, extra_json_schema=MAX_ITEMS)]
+
+    def __post_init__(self) -> None:
+        check_count(len(self.operations))  # Unlike the error of `max_length`, this one has a remedy.
 
     @property
     def is_read(self) -> bool:

@@ -152,6 +152,7 @@ def test_an_idempotency_key_is_kept_for_its_retention(zdynamo_simulation, db):
         (lambda db: db.transact([Put("bob", 1), Put("k" * 5000, 1)]), errors.InvalidArgument, "5000 bytes"),
         (lambda db: db.transact([]), errors.InvalidArgument, "no operations"),
         (lambda db: db.transact(Put("bob", 1)), TypeError, "must be a list"),
+        (lambda db: db.transact(transfer), TypeError, "to run_transaction"),
         (lambda db: db.transact([("bob", 1)]), TypeError, "zdynamo.Put"),
         (lambda db: db.transact([Put("bob", 1), Check("alice")]), TypeError, "pass the version"),
         (lambda db: db.transact([Put("bob", 1, version=None)]), TypeError, "version is None"),

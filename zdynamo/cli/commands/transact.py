@@ -67,7 +67,8 @@ def transact(
     """
     if retention_ms is not None and idempotency_key is None:
         raise typer.BadParameter("it applies to an idempotency key: pass --idempotency-key", param_hint="--retention")
-    transaction = _read_transaction()
+    with as_usage(InvalidArgument):
+        transaction = _read_transaction()
     with connect(nodes, timeout_ms) as client, as_usage(InvalidArgument, TypeError, ValueError):
         if transaction.is_read and idempotency_key is None:
             results = _read(client, transaction.keys(bucket))

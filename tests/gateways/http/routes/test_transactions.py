@@ -99,7 +99,7 @@ def test_an_idempotency_key_returns_the_first_outcome_and_refuses_other_operatio
     ("operations", "options", "cause"),
     [
         ([], {}, "length >= 1"),
-        ([op("delete", str(number)) for number in range(TRANSACTION_KEYS_MAX)], {}, "length <= 1000"),
+        ([op("delete", str(number)) for number in range(TRANSACTION_KEYS_MAX)], {}, "divide it"),
         ([op("delete", "bad")], {}, "occurs twice"),
         ([op("get", "other")], {}, "operation 1 is a get"),
         ([op("put", "other")], {}, "missing required field `value`"),

@@ -82,6 +82,8 @@ def transact(
     """
     calls = calls_of(self, bucket, deadline_ms)
     key, kept_ms = _check_idempotency(idempotency_key, retention_ms)
+    if callable(operations):
+        raise TypeError("operations must be a list, not a function: pass a function to run_transaction")
     given = _list_of("operations", operations)
     if not given:
         raise errors.InvalidArgument("the transaction has no operations: pass at least one")

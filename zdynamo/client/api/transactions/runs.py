@@ -95,7 +95,7 @@ class Run:
         """Add the current states of some keys to `fetched`."""
         if not keys:
             return
-        # A get has no ticket. Beside a reservation, it could wait for another run that waits for this one.
+        # A get has no ticket. During a reservation, it could wait for another run that waits for this one.
         while self._awaits_ticket:
             yield self._calls.pause(TICKET_POLL_MS)
         busy = set() if self.ticket or self._gets else self._busy_keys.among(keys, self._calls.now_ms())
