@@ -20,7 +20,7 @@ from zdynamo.simulation.accidents.workload import LINEARIZABLE, AccidentWorkload
 from zdynamo.simulation.backups import as_rejoining
 from zdynamo.simulation.checks import cluster_invariants
 from zdynamo.simulation.checks.client_invariants import Violation
-from zdynamo.simulation.checks.cluster_invariants import Audit
+from zdynamo.simulation.checks.cluster_invariants import RECORDS_END, Audit
 from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import all_vote
 from zdynamo.simulation.checks.trace import format_trace
@@ -52,6 +52,10 @@ def _refilled(first_owners: Sequence[Collection[str]], lost: set[str], simulatio
     """Check that a partition needs no operator if it has kept its owners, and at most one of their disks is lost."""
     pairs = enumerate(zip(first_owners, cluster_invariants.owners_by_partition(simulation), strict=True))
     return _intact(simulation, {number for number, (old, new) in pairs if {*old} == {*new} and len(lost & {*old}) < 2})
+
+
+def _records(disk: Disk) -> dict[bytes, bytes]:
+    return dict(disk.store.scan(b"", RECORDS_END))
 
 
 CONVERGED: list[Audit] = [
@@ -189,6 +193,11 @@ class AccidentRun(ProductionRun):
         victims = others[: self._random.randint(2, len(others))]
         snapshots = {name: simulation.disks[name].copy(snapshot=self._toss_coin()) for name in victims}
         self._work()
+        # Until a node stores a write, it has no later mark, and no member can know of its reversion.
+        while not self._result.violations and any(
+            _records(simulation.disks[name]) == _records(snapshots[name]) for name in victims
+        ):
+            self._work()
         simulation.run(MARKS_HEARD_MS)
         simulation.network.isolate(witness, simulation.disks)
         self._work()
