@@ -3,6 +3,7 @@
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 from support.scenarios import request_id, send_request
 
 from zdynamo import Increment, Put
@@ -246,6 +247,59 @@ def test_a_key_is_not_frozen_by_an_outage_that_has_not_been_detected_yet():
 
     assert (type(response), bank.leftovers()) == (QuorumNotMet, 0)
     assert bank.simulation.nodes[via].node.counters["transactions.attempts"] > 0
+
+
+def fill_disk(sim, name):
+    sim.simulation.disks[name].store.disk_space = "none"
+
+
+def hang_disk(sim, name):
+    sim.simulation.disks[name].background_sync_ms = 60_000
+
+
+OUTAGES = {
+    "kill": lambda sim, name: sim.kill(name),
+    "pause": lambda sim, name: sim.pause(name),
+    "isolate": lambda sim, name: sim.isolate(name),
+    "full disk": fill_disk,
+    "hung disk": hang_disk,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("outage", OUTAGES)
+def test_transactions_that_need_an_unavailable_partition_do_not_freeze_their_other_keys(outage):
+    bank = Bank(nodes=5)
+    down, key = two_owners_and_a_key(bank)
+    via = bank.sim.owners(key, bucket=BUCKET)[0]
+    reader = bank.sim.client(via=via).bucket(BUCKET)
+    reader.put_many({key: 0, "any": 0})
+    transactions = (
+        lambda: bank.transaction(["any", key]),
+        lambda: bank.transaction([key, "any"]),
+        lambda: bank.with_record_on([key], lacks_majority_without(down)),
+    )
+
+    def keep_sending(make):
+        def send(_=None):
+            bank.simulation.at(
+                bank.sim.time_ms + 100, bank.simulation.request, via, replace(make(), deadline_ms=60_000), send
+            )
+
+        send()
+
+    for name in down:
+        OUTAGES[outage](bank.sim, name)
+    for make in transactions:
+        keep_sending(make)
+    waits_ms, until_ms = [], bank.sim.time_ms + 3_000
+    while (began_ms := bank.sim.time_ms) < until_ms:
+        reader.increment(key)
+        waits_ms.append(bank.sim.time_ms - began_ms)
+        bank.sim.run(100)
+
+    assert max(waits_ms) < 1_000
+    assert outage == "kill" or max(waits_ms) > 100  # A transaction has held the key.
 
 
 def test_status_reports_a_key_whose_record_is_unavailable_until_the_owners_return():

@@ -6,11 +6,13 @@ An *attempt* is one pass through these steps, and has a new ID. Others may fence
 restarts with the same *ticket*, so that it eventually becomes the oldest.
 
 Only a response to Decide permits a Release, unless the attempt has definitely not proposed a commit. While the record's
-partition has no majority, no node can therefore release the keys. Three rules keep this from spreading an outage:
+partition has no majority, no node can therefore release the keys. Four rules keep this from spreading an outage:
 
 - No Hold is sent while a needed partition is known to lack a majority.
 - A record without an idempotency key lies in the partition of the first key.
 - If no key has the owners of the record, a probe accompanies the Holds. Without its response, nothing is proposed.
+  Otherwise, a probe follows if that key's Hold is late and other keys have other owners.
+- After a failed probe, the attempt releases its keys. The next one sends no Hold until a probe has succeeded.
 """
 
 from collections.abc import Container
@@ -29,7 +31,7 @@ from zdynamo.core.events import Effect, Randomness, Reply
 from zdynamo.core.ring.majorities import is_majority, majority_of
 from zdynamo.core.ring.placement import Placement
 from zdynamo.core.transactions import records
-from zdynamo.core.transactions.procedures import Procedures
+from zdynamo.core.transactions.procedures import Probe, Procedures
 from zdynamo.core.transactions.resolver import STEP_DEADLINE_MS, Resolutions
 from zdynamo.core.transactions.validation import transaction_error
 from zdynamo.protocol.client import (
@@ -77,7 +79,9 @@ class Transaction(Struct):
     due_ms: int
     patience_ms: int
     record_key: bytes = b""
-    needs_probe: bool = False
+    witness: int | None = None  # The index of the first key that has the owners of the record.
+    has_other_owners: bool = False  # Some key could stay available without the record.
+    has_failed_probe: bool = False
     attempt_id: bytes = b""
     layout: int = 0  # In which the attempt has begun.
     value_bytes: int = 0  # Of the values that the attempt has read. They count as bytes in flight.
@@ -158,18 +162,19 @@ class Coordinator(Service):
     async def _attempt(self, transaction: Transaction) -> ClientAnswer | None:
         """Hold the keys, and decide. Return the response, or None for a restart."""
         request = transaction.request
-        if refusal := await self._future_time_refusal(transaction):
+        if refusal := await self._future_time_refusal(transaction) or await self._outage_refusal(transaction):
             return refusal
         self._counters["transactions.attempts"] += 1
-        steps = self._holds(transaction)
-        if transaction.needs_probe:
-            probe = self._record_step(transaction, Release(transaction.attempt_id))  # It changes nothing.
-            steps.append(replace(probe, deadline_ms=min(probe.deadline_ms, transaction.patience_ms)))
-        responses = await self._procedures.ask(steps, partial(self._accepts, transaction))
+        steps, late_probe = self._holds(transaction), None
+        if transaction.witness is None:
+            steps.append(self._probe(transaction))
+        elif transaction.has_other_owners:
+            late_probe = Probe(transaction.witness, self._probe(transaction))
+        responses = await self._procedures.ask(steps, partial(self._accepts, transaction), late_probe)
         if errors := [each for each in responses if not isinstance(each, Held | HoldFailed | StepDone | None)]:
             self._abort(transaction)
-            is_probe_late = transaction.needs_probe and type(responses[-1]) is OutcomeUnknown
-            return None if is_probe_late else _not_committed(errors[0])
+            transaction.has_failed_probe = errors[0].request == transaction.attempt_id
+            return None if transaction.has_failed_probe else _not_committed(errors[0])
         held = responses[: len(request.operations)]
         if refusal := self._bucket_refusal(transaction, transaction.layout) or self._size_refusal(transaction):
             self._abort(transaction)
@@ -201,6 +206,14 @@ class Coordinator(Service):
         check = Decide(transaction.attempt_id, request.issued_ms, only_checks_time=True)
         [response] = await self._procedures.ask([self._record_step(transaction, check)])
         return None if type(response) is Decided else _not_committed(response)
+
+    async def _outage_refusal(self, transaction: Transaction) -> ClientAnswer | None:
+        """After a failed probe, wait for the record's partition without holding any key."""
+        if not transaction.has_failed_probe:
+            return None
+        transaction.has_failed_probe = False
+        [response] = await self._procedures.ask([self._record_step(transaction, Release(transaction.attempt_id))])
+        return None if type(response) is StepDone else _not_committed(response)
 
     async def _commit(self, transaction: Transaction, held: list[Held]) -> ClientAnswer | None:
         request = transaction.request
@@ -294,6 +307,11 @@ class Coordinator(Service):
             for each in request.operations
         ]  # fmt: skip
 
+    def _probe(self, transaction: Transaction) -> KeyStep:
+        """Return a step that changes nothing in the record. Its response has the attempt's ID."""
+        attempt_id, deadline_ms = transaction.attempt_id, min(self._left_ms(transaction), transaction.patience_ms)
+        return KeyStep(attempt_id, "", deadline_ms, RECORDS_BUCKET, transaction.record_key, Release(attempt_id))
+
     def _record_step(self, transaction: Transaction, step: TransactionStep) -> KeyStep:
         left_ms = self._left_ms(transaction)
         return KeyStep(transaction.request.request, "", left_ms, RECORDS_BUCKET, transaction.record_key, step)
@@ -337,13 +355,14 @@ class Coordinator(Service):
             transaction.record_key = records.idempotent_record_key(request)
         else:
             transaction.record_key = records.request_record_key(request, partitions[0], count)
-        of_keys = {frozenset(owners) for owners in set(map(placement.readers.__getitem__, partitions))}
+        of_keys = list(map(frozenset, map(placement.readers.__getitem__, partitions)))
         of_record = placement.readers[partition_of(RECORDS_BUCKET.encode(), transaction.record_key, count)]
-        transaction.needs_probe = frozenset(of_record) not in of_keys
+        transaction.witness = of_keys.index(frozenset(of_record)) if frozenset(of_record) in of_keys else None
+        transaction.has_other_owners = len(set(of_keys)) > 1
         if not (placement.down or self._peer_timeouts.lost):
             return None
         reachable = placement.members.keys() - placement.down - self._peer_timeouts.lost
-        for owners in (of_record, *sorted(map(sorted, of_keys))):
+        for owners in (of_record, *sorted(map(sorted, set(of_keys)))):
             if not is_majority(reachable, owners):
                 reason = placement.describe_missing(owners, self._peer_timeouts.lost)
                 return QuorumNotMet(request.request, majority_of(owners), len(reachable.intersection(owners)), reason)
