@@ -38,6 +38,15 @@ def test_a_long_wait_for_a_dead_coordinator_is_a_violation(monkeypatch: pytest.M
     assert is_violated("bounded-wait", "kill-after-step")
 
 
+def test_a_get_that_starves_behind_transactions_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("zdynamo.simulation.transactions.run.CONTENTION_RATIO", 1)
+    monkeypatch.setattr("zdynamo.core.linearizable.steps.HOLD_RANK", b"0~")  # Holds precede the single calls.
+
+    result = run(RunPlan(seed=2, kind="transactions", nodes=3, faults=(), seconds=1))
+
+    assert {violation.promise for violation in result.violations} == {"bounded-wait"}
+
+
 def test_a_transaction_that_no_sweep_finishes_is_a_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("zdynamo.core.linearizable.steps.SWEEP_DELAY_MS", 3_600_000)
     monkeypatch.setattr("zdynamo.simulation.transactions.run.CONVERGENCE_MS", 10_000)

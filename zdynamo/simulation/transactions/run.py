@@ -2,6 +2,7 @@
 
 A third of the faults are timed by the steps of transactions. Meanwhile, an operator drops and re-creates a bucket that
 some of them write. Afterwards, one more coordinator stops together with its client, and another client needs its keys.
+Some runs also check that no call starves while six clients keep the accounts busy.
 """
 
 from collections.abc import Iterator
@@ -47,6 +48,7 @@ CLIENTS = 3
 THINK_MS = (30, 150)  # Twice the mean pause between two actions of a session.
 DROP_RATIO = 0.2  # The share of runs in which the operator drops a bucket.
 REAPING_RATIO = 0.2  # The share of runs that finally skip the retention of all records.
+CONTENTION_RATIO = 0.2  # The share of runs that check for starvation.
 UPGRADE_MS = 200  # The upgrade is finalized early, because no transaction can run before that.
 ABANDONED_MS = 100  # Enough for all steps of a transaction.
 WAIT_MS_MAX = 1_300  # For a transaction that needs the keys of a stopped coordinator.
@@ -90,7 +92,7 @@ class TransactionRun(Run):
         self._commits: list[tuple[int, str, bytes, bytes | None]] = []  # Time, node, storage key and stored record.
 
     def exercise(self) -> bool:
-        has_worked = self.work() and self._sweep() and self._abandon_transfer()
+        has_worked = self.work() and self._sweep() and self._abandon_transfer() and self._contend()
         self._labels = self._read_labels() if has_worked else None
         return self._labels is not None and (self._random.random() >= REAPING_RATIO or self._reap_records())
 
@@ -187,6 +189,18 @@ class TransactionRun(Run):
         self.coverage["waits for the keys of a stopped coordinator"] += call.returned - call.called > 3 * ABANDONED_MS
         if not call.observed:
             self.violations.append(Violation("bounded-wait", f"{name} has stopped, and a call is blocked: {call}"))
+        return self._until([self._scripts.finished, *CONVERGED], CONVERGENCE_MS)
+
+    def _contend(self) -> bool:
+        """Time calls of every kind beside continuous transfers. Return True if the cluster then converges."""
+        if self._zones or self._random.random() >= CONTENTION_RATIO:
+            return True
+        self.coverage["runs that check for starvation"] += 1
+        competing = Scripts(self.simulation)
+        sessions = [Session(self.workload, [self._connect()], each, self._fork()) for each in JOURNALS]
+        competing.start(sessions[0].compete(), sessions[0])
+        for payer in sessions[1:]:
+            self._scripts.start(payer.keep_paying(lambda: not any(competing.finished(self.simulation))), payer)
         return self._until([self._scripts.finished, *CONVERGED], CONVERGENCE_MS)
 
     def _start_transfer(self, driver: VirtualDriver) -> Call:

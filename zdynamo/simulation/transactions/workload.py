@@ -51,6 +51,7 @@ TTLS_MS = (0, 0, 0, 50, 600)
 RETENTION_MS = 86_400_000  # Longer than any clock error.
 CALLS_MAX = 3  # With one idempotency key.
 REPEATED_RATIO = 0.3  # The share of stored outcomes that another client requests again.
+TURN_MS_MAX = 4_000  # For a call on busy keys in a healthy cluster. A starved one would last until its deadline.
 OPPOSITES = {"is": "is not", "at least": "below"}
 
 Response = tuple[Outcome, list[Access]]  # A definite outcome, and the conditions that it implies.
@@ -111,6 +112,26 @@ class Session:
             with suppress(RequestError):
                 return (yield from self._read(*KEYS))
             yield Pause(RETRY_MS)
+
+    def keep_paying(self, is_done: Callable[[], bool]) -> Steps:
+        """Make transfers without a pause."""
+        while not is_done():
+            yield from self._take_turn(self.transfer)
+
+    def compete(self) -> Steps:
+        """Make one call of each kind that needs the accounts, while other sessions keep paying."""
+        reads = partial(self._read, *ACCOUNTS), partial(self._read, ACCOUNTS[0]), self._audit
+        for action in (partial(self.transfer, len(ACCOUNTS)), self._transfer_by_function, *reads):
+            yield from self._take_turn(action)
+
+    def _take_turn(self, action: Callable[[], StepsTo[Any]]) -> Steps:
+        simulation = self._workload.simulation
+        began_ms = simulation.time_ms
+        with suppress(RequestError):
+            yield from action()
+        if (waited_ms := simulation.time_ms - began_ms) > TURN_MS_MAX:
+            what = f"a call on busy accounts began at {began_ms} ms, and took {waited_ms} ms"
+            self._workload.violations.append(Violation("bounded-wait", what))
 
     def transfer(self, accounts: int = 2) -> Steps:
         """Pay other accounts from one, and sometimes write to the bucket that is being dropped."""
