@@ -85,7 +85,7 @@ class Proposal:
     votes: Nodes
     holders: Nodes  # The voters that have reported the stamp of `register`.
     has_writes: bool  # The batch has a command other than a read.
-    horizon_ms: int  # The highest partition horizon that a voter has reported.
+    horizon_ms: int  # The highest partition horizon that a voter has reported. Only a key without a register needs it.
     reaping_round: int  # As of the start of the proposal, so that a delayed `Accept` cannot restore a reaped key.
     started_ms: int
     has_other_layout: bool  # A voter has refused because of its layout, which is a temporary condition.

@@ -43,14 +43,17 @@ class ProposalWindow(Service):
     def enqueue(self, proposal: Proposal) -> None:
         """Queue a proposal, which forgets its register."""
         proposal.register, proposal.encoded = Register(), b""
-        self._last_request = proposal.queue[0].request
+        self._last_request = proposal.batch[0].request
         self.queue[proposal] = None
 
     def release(self, proposal: Proposal) -> None:
         """Free the bytes of a proposal once its register and its responses have left the node's memory."""
-        free = partial(self._free, proposal.window_bytes)
+        size, fsync = proposal.window_bytes, self._replica.votes.vote_fsync(proposal.key)
         proposal.window_bytes = 0
-        self._continuations.add(free, after=self._replica.votes.vote_fsync(proposal.key))
+        if self.queue or fsync > self._store.syncs.finished:
+            self._continuations.add(partial(self._free, size), after=fsync)
+        else:
+            self._free_bytes += size
 
     def _free(self, size: int) -> list[Effect]:
         self._free_bytes += size
