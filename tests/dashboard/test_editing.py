@@ -364,20 +364,187 @@ def lose_response(route):
     route.abort()
 
 
-def test_an_increment_without_a_response_is_possibly_applied_and_can_be_repeated(page, db):
-    select(page, "lost", "counters")
-    page.route("**/keys/lost", lose_response, times=1)
+def drop_request(route):
+    route.abort()
+
+
+@pytest.mark.parametrize("fault", [lose_response, drop_request])
+def test_an_increment_without_a_response_counts_once_if_it_is_repeated(page, db, fault):
+    key = fault.__name__
+    select(page, key, "counters")
+    page.route(f"**/keys/{key}", fault, times=1)
 
     update(page, "Increment", amount="5")
+    expect_outcome(page, f"Possibly updated: {key} in counters.")
+    get(page, "another key")
+    button(page, "Repeat").click()
+
+    expect_outcome(page, f"Updated: {key} in counters. The amount has counted once.")
+    expect(page.locator("#unresolved")).to_be_empty()
+    assert db.get(key, bucket="counters").value == 5
+
+
+def test_an_increment_after_an_unknown_outcome_is_a_new_one(page, db):
+    select(page, "lost", "counters")
+    page.route("**/keys/lost", lose_response, times=1)
+    update(page, "Increment", amount="5")
     expect_outcome(page, "Possibly updated: lost in counters.")
-    update(page, "Increment")
-    expect_outcome(page, "Updated: lost in counters.")
-    assert db.get("lost", bucket="counters").value == 5
+    get(page, "another key")
+    get(page, "lost", "counters")
+    expect(page.locator("article pre")).to_have_text("5")
 
     page.route("**/keys/lost*", lambda route: route.abort() if route.request.method == "GET" else route.fallback())
     update(page, "Increment")
+
     expect_outcome(page, "Updated: lost in counters. The key could not be read afterwards")
     assert db.get("lost", bucket="counters").value == 10
+    button(page, "Dismiss").click()
+    expect(page.locator("#unresolved")).to_be_empty()
+
+
+def test_an_unknown_outcome_outlasts_a_refused_attempt_and_is_resolved_after_the_outage(browser):
+    with InProcessCluster(Shape()) as cluster, cluster.client() as db:
+        cluster.wait_until_ready()
+        db.create_bucket("accounts", consistency="linearizable")
+        db.put("ada", "old", bucket="accounts")
+        first_owner = db.explain("ada", bucket="accounts").owners[0]
+        others = [member.record.name for member in db.members() if member.record.id != first_owner]
+        with http_server(cluster) as server, open_page(browser, f"{server.url}/#bucket=accounts&key=ada") as opened:
+            page, notes = opened.page, opened.page.locator("#unresolved")
+            expect(editor(page)).to_have_value("old")
+            for name in others:
+                cluster.pause(name)
+            put(page, "new")
+            expect_outcome(page, "Possibly stored: ada")
+            for name in others:
+                cluster.kill(name)
+            expect(page.locator("#outage")).to_contain_text("are down")
+
+            button(page, "Put").click()
+
+            expect_outcome(page, "This attempt failed, but an earlier write of the key may take effect")
+            expect(notes).to_contain_text("ada in accounts may have been stored")
+            for name in others:
+                cluster.start(name)
+            expect_outcome(page, "The key now shows the result of your write")
+            expect(notes).to_be_empty()
+            assert db.get("ada", bucket="accounts").value == "new"
+            assert opened.problems == []
+
+
+def test_a_read_of_the_old_value_leaves_an_outcome_unknown_but_a_later_version_resolves_it(page, db):
+    db.put("overtaken", "old", bucket="linearizable")
+    get(page, "overtaken", "linearizable")
+    page.route("**/keys/overtaken?keep_ttl=1", drop_request, times=1)
+
+    put(page, "mine")
+    expect_outcome(page, "The write may still take effect.")
+    expect(page.locator("#unresolved")).to_contain_text("may be stored later")
+    db.put("overtaken", "theirs", bucket="linearizable")
+    button(page, "Get").click()
+
+    expect_outcome(page, "The key has a later version")
+    expect(page.locator("#unresolved")).to_be_empty()
+
+
+def test_a_counter_that_is_full_of_ids_is_incremented(browser):
+    shape = Shape(nodes=1, buckets=BUCKETS, limits={"entries_max": 1})
+    with InProcessCluster(shape) as cluster, cluster.client() as db, http_server(cluster) as server:
+        cluster.wait_until_ready()
+        db.counter_add("full", bucket="counters", id="the only one")
+        with open_page(browser, f"{server.url}/#bucket=counters&key=full") as opened:
+            update(opened.page, "Increment")
+
+            expect_outcome(opened.page, "Updated: full")
+        assert db.get("full", bucket="counters").value == 2
+
+
+def test_an_update_that_changes_nothing_is_reported_as_unchanged(page, db):
+    db.set_update("same", add=[7, "a", b"b"], bucket="sets")
+    db.map_update("same", {"é": [1]}, bucket="maps")
+    db.counter_add("same", bucket="counters")
+
+    for bucket, name, kind, inputs, outcome in [
+        ("sets", "Remove member", "text", {"member": "7"}, 'Unchanged: same in sets. The key does not have "7".'),
+        ("sets", "Add member", "text", {"member": "a"}, 'Unchanged: same in sets. The key already has "a".'),
+        ("sets", "Remove member", "JSON", {"member": "7"}, "Updated: same"),
+        ("sets", "Add member", "text", {"member": ""}, "Enter a member."),
+        ("sets", "Remove member", "JSON", {"member": '{"base64": "Yg=="}'}, "Updated: same"),
+        ("sets", "Add member", "JSON", {"member": str(2**64)}, "The member does not fit in 64 bits"),
+        ("maps", "Put field", "JSON", {"field": "é", "value": "[ 1 ]"}, "Unchanged: same in maps. The key already has"),
+        ("maps", "Put field", "JSON", {"value": "[2]"}, "Updated: same"),
+        ("maps", "Remove field", "text", {"field": "e"}, 'The key does not have "e".'),
+        ("counters", "Increment", "", {"amount": "0"}, "Unchanged: same in counters."),
+        ("counters", "Increment", "", {"amount": str(2**63)}, "The amount does not fit"),
+    ]:  # fmt: skip
+        select(page, "same", bucket)
+        if kind:
+            page.get_by_label("Format").select_option(kind)
+        update(page, name, **inputs)
+        expect_outcome(page, outcome)
+
+    assert list(db.get("same", bucket="sets").value) == ["a"]
+
+
+def test_an_increment_reports_that_it_has_not_changed_the_expiry(page, db):
+    db.counter_add("renewed", bucket="counters", ttl_ms=HOUR_MS)
+    get(page, "renewed", "counters")
+    choose_expiry(page, "never")
+
+    update(page, "Increment")
+    expect_outcome(page, "The counter has kept its expiry")
+    button(page, "Extend expiry").click()
+
+    expect_outcome(page, "Applied: the expiry")
+    found = db.get("renewed", bucket="counters")
+    assert (found.value, found.expires_ms) == (2, 0)
+
+
+def test_typed_text_is_replaced_or_left_only_after_a_question(page, cluster):
+    leave_siblings(cluster, "asked", "milk", "bread")
+    get(page, "asked")
+    milk, bread = (page.get_by_role("article").filter(has_text=text) for text in ("milk", "bread"))
+    bread.get_by_role("button", name="Edit this one").click()
+    milk.get_by_role("button", name="Edit this one").click()
+    editor(page).fill("milk and bread")
+
+    bread.get_by_role("button", name="Edit this one").click()
+    expect_outcome(page, "Replace the text that you have typed?")
+    page.on("dialog", lambda dialog: dialog.dismiss())
+    with page.expect_event("dialog", lambda dialog: dialog.type == "beforeunload"):
+        page.evaluate("location.reload()")
+
+    expect(editor(page)).to_have_value("milk and bread")
+    button(page, "Confirm").click()
+    expect(editor(page)).to_have_value("bread")
+
+
+def test_only_the_draft_that_was_just_typed_follows_the_key_field(page):
+    field = page.get_by_label("Key", exact=True)
+    field.fill("user")
+    editor(page).fill("of user")
+    list_keys(page, "user")
+
+    field.press_sequentially("user:42")
+    expect(editor(page)).to_have_value("")
+    editor(page).fill("of another")
+    for key, text in [("user", "of user"), ("user:43", "of another")]:
+        field.fill(key)
+        expect(editor(page)).to_have_value(text)
+
+
+def test_enter_in_the_duration_puts_the_edited_value_with_its_expiry(page, db):
+    db.put("entered", "trial")
+    get(page, "entered")
+    editor(page).fill("paid")
+    choose_expiry(page, "1h")
+    expect(button(page, "Set expiry")).to_be_hidden()
+
+    page.keyboard.press("Enter")
+
+    expect_outcome(page, "Stored: entered.")
+    assert db.get("entered").siblings == ["paid"]
+    assert 0 < remaining_ms(db, "entered") <= HOUR_MS
 
 
 def test_only_a_response_that_proves_it_is_reported_as_not_stored(page, db):
@@ -418,6 +585,9 @@ def test_the_expiry_is_set_kept_changed_and_removed(page, db, bucket):
         choose_expiry(page, invalid)
         put(page, "trial")
         expect_outcome(page, "Enter a duration above zero with a unit")
+    choose_expiry(page, "5x")
+    put(page, "trial")
+    expect_outcome(page, "The duration is invalid or too long")
     choose_expiry(page, "1h")
     button(page, "Put").click()
     expect_outcome(page, "Stored: brief")
@@ -440,16 +610,19 @@ def test_the_expiry_is_set_kept_changed_and_removed(page, db, bucket):
     assert (found.siblings, found.expires_ms) == (["paid"], 0)
 
 
-@pytest.mark.parametrize("other_ttl_ms", [60_000, 0])
-def test_a_kept_sibling_keeps_its_own_expiry(page, db, other_ttl_ms):
-    key = f"kept/{other_ttl_ms}"
+@pytest.mark.parametrize(("other_ttl_ms", "action"), [(60_000, "Keep"), (0, "Keep"), (0, "Edit")])
+def test_a_kept_or_edited_sibling_keeps_its_own_expiry(page, db, other_ttl_ms, action):
+    key = f"{action}/{other_ttl_ms}"
     context = db.put(key, "old")
     db.put(key, "mine", context=context, ttl_ms=HOUR_MS)
     expires_ms = db.get(key).expires_ms
     db.put(key, "other", context=context, ttl_ms=other_ttl_ms)
     get(page, key)
 
-    page.get_by_role("article").filter(has_text="mine").get_by_role("button", name="Keep this one").click()
+    page.get_by_role("article").filter(has_text="mine").get_by_role("button", name=f"{action} this one").click()
+    if action == "Edit":
+        editor(page).clear()
+        put(page, "mine")
 
     expect_outcome(page, "Stored: ")
     assert db.get(key).siblings == ["mine"]

@@ -293,6 +293,11 @@ def test_pages_of_keys_lead_forwards_and_backwards_and_the_history_keeps_the_pla
     page.keyboard.press("Tab")
     expect(page.locator("article pre")).to_be_focused()
 
+    with page.context.new_page() as linked:
+        linked.goto(page.url)
+        expect(linked.get_by_role("navigation")).to_contain_text("Page 2")
+        button(linked, "Previous").click()
+        expect(linked.get_by_role("toolbar", name="Keys").get_by_role("button")).to_have_text(first)
     page.reload()
     expect(keys).to_have_text(second)
     expect(page.get_by_label("Prefix")).to_have_value("row-")
@@ -312,6 +317,11 @@ def test_a_phone_shows_every_key_of_a_page_and_scrolls_to_the_opened_value(brows
 
         expect(opened.page.locator("article")).to_be_in_viewport()
         assert keys.evaluate("keys => keys.scrollHeight <= keys.clientHeight")
+        link = opened.page.url
+
+    with open_page(browser, link, width=390, height=720) as opened:
+        expect(opened.page.get_by_role("toolbar", name="Keys")).to_be_visible()
+        expect(opened.page.locator("article")).to_be_in_viewport(ratio=1)
 
 
 def test_the_skip_link_keeps_the_url(page):

@@ -14,6 +14,7 @@ from support.browsers import WITHIN_MS, chromium, open_page
 from support.cli import ENVIRONMENT
 from support.dashboard_events import event, event_stream, node, stream_of_snapshots
 from support.event_feed import event_feed
+from support.explorer import ask, button, list_keys
 from support.http_server import http_server
 from support.processes import Nodes
 from support.secured import key_file
@@ -161,6 +162,35 @@ def test_a_gateway_shows_a_join_and_predicts_the_results_of_requests_during_an_o
                 cluster.start(name)
             expect(page.locator("#outage")).to_be_hidden()
             expect(page.locator("#buckets-about")).to_contain_text("Keys and sizes are estimates")
+            assert opened.problems == []
+
+
+def test_the_explorer_of_a_phone_stays_usable_during_an_outage_and_follows_the_recovery(browser):
+    with InProcessCluster(Shape()) as cluster, cluster.client("a") as client:
+        cluster.wait_until_ready()
+        client.put("cart", "milk", w=3)
+        with http_server(cluster) as server, open_page(browser, server.url, width=390, height=720) as opened:
+            page, explorer = opened.page, opened.page.locator("#explorer")
+            for name in "bc":
+                cluster.kill(name)
+                cluster.wait_until_down(name)
+            expect(page.locator("#headline")).to_have_text(re.compile(r"1 of 3 nodes alive · layout \d+$"))
+            list_keys(page, "")
+            expect(page.locator("#listing")).to_contain_text("down: ")
+            ask(page, "Get", "cart")
+            expect(page.locator("#outcome p")).to_be_in_viewport(ratio=1)
+            expect(button(page, "Get")).to_be_in_viewport(ratio=1)
+            get_box, message_box = button(page, "Get").bounding_box(), page.locator("#outcome p").bounding_box()
+            assert get_box["y"] + get_box["height"] <= message_box["y"]
+            button(page, "Explain").click()
+            expect(page.locator("#explained")).to_contain_text("unreachable")
+
+            for name in "bc":
+                cluster.start(name)
+
+            expect(explorer).not_to_contain_text(re.compile("down: |unreachable|quorum"))
+            expect(button(page, "cart")).to_be_visible()
+            expect(page.locator("article pre")).to_have_text("milk")
             assert opened.problems == []
 
 

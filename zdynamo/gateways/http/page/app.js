@@ -30,14 +30,14 @@ listen({
     history.add(snapshot);
     showSummary(snapshot, new Availability(layout, snapshot));
     showNodes(snapshot);
-    buckets.retryAfterChange(snapshot.nodes);
+    for (const part of [buckets, explorer]) part.retryAfterChange(conditionOf(snapshot));
     activity.show(snapshot);
     charts.show(snapshot.nodes);
   },
   lost: (problem, label) => {
     showLoss(problem, label, lastSnapshot);
     if (lastSnapshot) showNodes(withUnknownStates(lastSnapshot));
-    buckets.retryAfterChange(null);
+    for (const part of [buckets, explorer]) part.retryAfterChange("");
   },
   paused: () => showTitle("paused"),
 });
@@ -46,6 +46,11 @@ function showNodes(snapshot) {
   const colours = coloursOf(snapshot.nodes);
   ring.show(snapshot, colours);
   nodes.show(snapshot, colours);
+}
+
+/** Return text that changes whenever a failed request may have become possible. */
+function conditionOf({ nodes }) {
+  return JSON.stringify(nodes.map(node => [node.id, node.state, node.error, !node.counters?.["partitions.recovering"]]));
 }
 
 /** Return an old snapshot that no longer claims to know which nodes are alive. */

@@ -24,11 +24,10 @@ export class Buckets {
     this.#load();
   }
 
-  /** Repeat a failed listing once for each change of the nodes' states. `nodes` is null while the connection is lost. */
-  retryAfterChange(nodes) {
+  /** Repeat a failed listing once for each change of the nodes' states. `condition` is empty while the connection is lost. */
+  retryAfterChange(condition) {
     if (this.#button.disabled) return;
-    const condition = JSON.stringify(nodes?.map(node => [node.id, node.state, node.error, !node.counters?.["partitions.recovering"]]));
-    if (nodes && this.#hasFailed && condition !== this.#condition) this.#load();
+    if (condition && this.#hasFailed && condition !== this.#condition) this.#load();
     this.#condition = condition;
   }
 

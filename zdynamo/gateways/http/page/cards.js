@@ -13,13 +13,13 @@ export function keyLabel({ bucket, key }) {
   return bucket === "default" ? brief : `${brief} in ${bucket}`;
 }
 
-/** Return the elements that show a key. `keep` and `edit` are called with the sibling whose button was pressed. */
+/** Return the elements that show a key. `keep` and `edit` are called with the sibling whose button was pressed, and that button. */
 export function renderKey(stored, { keep, edit }) {
   const { target, values } = stored, label = keyLabel(target);
   if (!values.length) return [html("p.empty", {}, "There is no value under this key.")];
   if (values.length === 1) return [card(`Value of ${label}`, stored, values[0])];
   const cards = values.map((value, index) => card(`Sibling ${index + 1} of ${label}`, stored, value,
-    button("Keep this one", () => keep(value)), !value.obstacle && button("Edit this one", () => edit(value))));
+    button("Keep this one", () => keep(value)), !value.obstacle && button("Edit this one", ({ target }) => edit(value, target))));
   const summary = `${plural(values.length, "sibling")} from concurrent writes. Keep one, or put a merged value.`;
   return [html("p.note", {}, summary), html("div.siblings", {}, ...cards)];
 }

@@ -6,19 +6,23 @@ import { BYTES, DATA, TEXT, hasOnly } from "./stored.js";
 
 const TYPES = new Map([[TEXT, "text"], [DATA, "JSON"], [BYTES, "bytes"]]);  // A stored value can add its own type.
 const EAGER_CHARACTERS_MAX = 200_000;  // A longer value enters the form only on request, because its layout can take seconds.
-const DRAFTS_MAX = 50;  // With more drafts, the oldest is discarded.
 
 const idOf = ({ bucket, key }) => JSON.stringify([bucket, key]);
+const containsTyping = draft => Boolean(draft?.text) && draft.text !== draft.sibling?.text;
 
 export class Editor {
   #form = byId("put-form"); #fields = this.#form.elements;
   #id = "";  // Identifies the selected key.
   #stored = null;  // The result of `readKey` for that key, or null if it has not been read.
   #isEditing = false;  // The user has begun to edit this key.
-  #drafts = new Map();  // {text, type, base} by key. `base` is the context of the value that the edit began with, or null.
+  // {text, type, base, sibling} by key. `base` is the context of the value that the edit began with, or null.
+  #drafts = new Map();
+  #carriedId = null;  // The key of the draft that follows the Key field: the user has just typed it, for a new key.
+  #onChange;
 
-  /** `put` is called with the Put button when the user submits the form. */
-  constructor(put) {
+  /** `put` is called with the Put button when the user submits the form, and `onChange` whenever the form is updated. */
+  constructor(put, onChange) {
+    this.#onChange = onChange;
     const { value, type, revert, unlock } = this.#fields;
     this.#form.addEventListener("submit", event => {
       event.preventDefault();
@@ -34,12 +38,13 @@ export class Editor {
     this.#render();
   }
 
-  /** Select a key that has not been read. If the user is typing its name, a draft for a new key moves along. */
+  /** Select a key that has not been read. If the user is typing its name, the draft that they have just typed moves along. */
   select(target, { isTyped }) {
-    const id = idOf(target), draft = this.#draft;
-    if (isTyped && draft?.base === null && !this.#drafts.has(id)) {
-      this.#drafts.delete(this.#id);
-      this.#drafts.set(id, draft);
+    const id = idOf(target), carried = this.#drafts.get(this.#carriedId);
+    if (!isTyped || !carried) this.#carriedId = null;
+    else if (!this.#drafts.has(id)) {
+      this.#drafts.delete(this.#carriedId);
+      this.#drafts.set(this.#carriedId = id, carried);
     }
     this.#id = id;
     this.#isEditing = false;
@@ -58,8 +63,34 @@ export class Editor {
 
   /** Fill the form with the text and type of a value, such as a sibling. */
   edit(value) {
-    this.#change(value);
+    this.#drafts.delete(this.#id);
+    this.#change(value, this.#values.length > 1 ? value : null);
     this.#fields.value.focus();
+  }
+
+  /** Put the form's content, as its button does. */
+  submit() {
+    this.#form.requestSubmit();
+  }
+
+  /** True if the form is shown, and has an edit to put. */
+  get hasDraft() {
+    return Boolean(this.#draft) && !this.#form.hidden;
+  }
+
+  /** True if the form has text that exists nowhere else. */
+  get hasTypedText() {
+    return containsTyping(this.#draft);
+  }
+
+  /** True if the draft of any key has such text. */
+  get hasUnsavedText() {
+    return [...this.#drafts.values()].some(containsTyping);
+  }
+
+  /** The expiry of the shown sibling that the draft began with, or null if there is none. */
+  get expires() {
+    return this.#values.length > 1 && !this.#isOutdated ? this.#draft?.sibling?.expires ?? null : null;
   }
 
   /** True if the form has the key's only value, as it is stored. */
@@ -117,13 +148,13 @@ export class Editor {
     return Boolean(this.#draft) && this.#values.length > 0 && this.#draft.base !== this.#stored.context;
   }
 
-  #change({ text, type }) {
+  #change({ text, type }, sibling = this.#draft?.sibling) {
     this.#isEditing = true;
     const current = this.#values.length ? this.#stored.context : null, base = this.#draft ? this.#draft.base : current;
-    const isOriginal = !this.#obstacle && text === this.#original.text && type === this.#original.type;
-    this.#drafts.delete(this.#id);
-    if (!isOriginal) this.#drafts.set(this.#id, { text, type, base });
-    if (this.#drafts.size > DRAFTS_MAX) this.#drafts.delete(this.#drafts.keys().next().value);
+    const isOriginal = !sibling && !this.#obstacle && text === this.#original.text && type === this.#original.type;
+    if (isOriginal) this.#drafts.delete(this.#id);
+    else this.#drafts.set(this.#id, { text, type, base, sibling });
+    this.#carriedId = base === null ? this.#id : null;
     this.#render();
   }
 
@@ -147,6 +178,7 @@ export class Editor {
     const note = this.#note(isLocked);
     setText(byId("editor-about"), note);
     byId("editor-about").hidden = !note;
+    this.#onChange(this);
   }
 
   #note(isLocked) {

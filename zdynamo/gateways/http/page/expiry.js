@@ -15,8 +15,9 @@ const ABOUT = {
 export class ExpiryForm {
   #form = byId("expiry-form"); #fields = this.#form.elements;
   #stored = null;
+  #draft = { hasDraft: false, expires: null };  // As in the Editor.
 
-  /** `apply` is called when the user asks to change only the expiry. */
+  /** `apply` is called when the user submits a new expiry. */
   constructor(apply) {
     this.#form.addEventListener("submit", event => {
       event.preventDefault();
@@ -29,6 +30,12 @@ export class ExpiryForm {
   /** Show the expiry of a result of `readKey`, or of an unknown key if it is null. */
   show(stored) {
     this.#stored = stored;
+    this.#render();
+  }
+
+  /** Follow the editor. A draft is put together with the expiry, which by default is that of its sibling. */
+  showDraft({ hasDraft, expires }) {
+    this.#draft = { hasDraft, expires };
     this.#render();
   }
 
@@ -56,10 +63,10 @@ export class ExpiryForm {
 
   #render() {
     const { choice, duration, apply } = this.#fields, stored = this.#stored, exists = stored?.values.length > 0;
-    const current = exists && (expiryOf(stored) ? timestamp(expiryOf(stored)) : "never");
+    const expires = exists && (this.#draft.expires ?? expiryOf(stored)), current = expires ? timestamp(expires) : "never";
     setText(choice.options[0], exists ? `unchanged (${current})` : stored ? "the bucket's default" : "unchanged, or the bucket's default");
     duration.parentElement.hidden = choice.value !== "after";
-    apply.hidden = this.isKept || !exists;
+    apply.hidden = this.isKept || !exists || this.#draft.hasDraft && !stored.dataType;
     setText(apply, stored?.dataType ? "Extend expiry" : "Set expiry");
     const about = !this.isKept && ABOUT[stored?.dataType] || "";
     setText(byId("expiry-about"), about);

@@ -15,7 +15,7 @@ export const firstPage = (prefix, reverse = false) => ({ prefix, reverse, after:
 export class Listing {
   #element = byId("listing"); #go;
   #loads = 0;  // Number of the latest load. Responses to earlier ones are dropped.
-  #requested = "";  // Identifies the page of that load.
+  #requested = null;  // Identifies the page of that load. It is empty after a failure.
   #openKey = "";
 
   /** `go` is called with the bucket, and the list or key that the user has selected. */
@@ -49,6 +49,11 @@ export class Listing {
     this.#markOpenKey();
   }
 
+  /** True if the last load has failed. */
+  get hasFailed() {
+    return this.#requested === "";
+  }
+
   #render(bucket, list, { items, next }, isGroup) {
     const { after, earlier, prefix, reverse } = list;
     if (!items.length && !after && !next) return [html("p.pager.empty", {}, "No keys match.")];
@@ -56,7 +61,7 @@ export class Listing {
       type: "button", "aria-disabled": !page && "true", onclick: () => page && this.#go({ bucket, list: page }),
     }, label);  // A disabled button would lose the focus.
     const order = isGroup ? `in ${reverse ? "descending" : "ascending"} order` : after || next ? "sorted within this page" : "";
-    const isLinked = after && earlier[0] !== "";  // A link to a later page lacks the cursors of the earlier ones.
+    const isLinked = after && earlier[0] !== "";  // A link may lack the cursors of the earlier pages.
     const pager = html("nav.pager", { "aria-label": "Pages" },
       html("span.soft", { role: "status" }, [
         (after || next) && !isLinked && `Page ${earlier.length + 1}`, plural(items.length, "key"), order].filter(Boolean).join(" · ")),

@@ -45,6 +45,8 @@ export async function readKey(target) {
   throw new RequestError("The siblings keep changing: get the key again.");
 }
 
+export const isSameKey = (one, other) => one.bucket === other.bucket && one.key === other.key;
+
 /** Return the Unix time at which a key's last value expires, or 0 if it never does. */
 export function expiryOf({ values }) {
   const times = values.map(value => value.expires);
@@ -55,6 +57,21 @@ export function expiryOf({ values }) {
 export function hasOnly(values, { type, text }) {
   const [value] = values, normal = each => type === DATA ? compact(each) : value.restore(each);
   return values.length === 1 && value.type === type && normal(value.text) === normal(text);
+}
+
+/** Return the members of a set or the fields of a map, as a Map from `nameOf` to compact JSON. */
+export function elementsOf(values) {
+  const exact = values.length ? parseExactly(values[0].text) : [];
+  const entries = Array.isArray(exact) ? exact.map(member => [member, member]) : Object.entries(exact);
+  return new Map(entries.map(([name, value]) => [nameOf(formatExactly(name)), compact(formatExactly(value))]));
+}
+
+/** Return one spelling for the JSON of a member or field name. As in the API, bytes that are UTF-8 equal their text. */
+export function nameOf(json) {
+  const name = JSON.parse(json);
+  if (typeof name === "number") return String(BigInt(json));
+  const text = typeof name === "string" ? name : textOf(Uint8Array.from(atob(name.base64), byte => byte.charCodeAt(0)));
+  return JSON.stringify(text ?? name);
 }
 
 function storedKey(target, response, values) {

@@ -10,9 +10,12 @@ const SUGGESTED_MAX = 5;  // The most dashboards of other nodes that a banner li
 export function showSummary(snapshot, availability) {
   const { nodes } = snapshot, alive = nodes.filter(node => node.state === "alive").length;
   const differing = Object.keys(snapshot.agree).filter(name => !snapshot.agree[name]);
-  const agreement = differing.length ? `nodes disagree on ${differing.join(", ")}` : "all agree";
+  const responding = nodes.filter(node => node.uptime_ms !== null).length;  // Only these have been compared.
+  const agreeing = responding === nodes.length ? "all agree" : responding > 1 && `the ${responding} that respond agree`;
+  const agreement = differing.length ? `nodes disagree on ${differing.join(", ")}` : agreeing;
+  const facts = [`${alive} of ${plural(nodes.length, "node")} alive`, `layout ${snapshot.layout}`, agreement];
   showConnection("live", "live");
-  setText(byId("headline"), `${alive} of ${plural(nodes.length, "node")} alive · layout ${snapshot.layout} · ${agreement}`);
+  setText(byId("headline"), facts.filter(Boolean).join(" · "));
   showTitle(alive < nodes.length ? `${nodes.length - alive} not alive` : "");
   const source = nodes.find(node => node.id === snapshot.seen_by);
   setText(byId("seen-by"), `Cluster ${snapshot.cluster}, as ${source ? source.name : snapshot.seen_by} sees it.`);

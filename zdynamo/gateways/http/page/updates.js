@@ -6,30 +6,31 @@ import { isJson } from "./json.js";
 
 const BASE64 = String.raw`([A-Za-z0-9+/]{4})*([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?`;
 const MEMBER = new RegExp(String.raw`^(".*"|-?\d+|\{\s*"base64"\s*:\s*"${BASE64}"\s*\})$`, "s");  // Applied to valid JSON.
+const INTEGER_MIN = -(2n ** 63n), MEMBER_MAX = 2n ** 64n - 1n;
 
 const textInput = (label, name, attributes = {}) =>
   html("label.field", {}, label, html("input", { name, spellcheck: "false", autocapitalize: "off", ...attributes }));
 const formatChoice = () => html("label.field", {}, "Format",
   html("select", { name: "format" }, html("option", { value: "text" }, "text"), html("option", { value: "json" }, "JSON")));
 
-// For each type, the inputs, and the field of the PATCH body for each button. Its value is JSON text, so large integers stay exact.
+// For each type, the inputs, and each button's update: {increment} or {operation, name, value}. JSON text keeps large integers exact.
 const FORMS = {
   counter: {
     inputs: () => [textInput("Amount", "amount", { value: "1", required: true, pattern: "0|-?[1-9][0-9]*", title: "An integer" })],
-    buttons: { "Increment": ({ amount }) => ({ increment: amount.value }) },
+    buttons: { "Increment": ({ amount }) => ({ increment: amountText(amount) }) },
   },
   set: {
     inputs: () => [textInput("Member", "member"), formatChoice()],
     buttons: {
-      "Add member": ({ member, format }) => ({ add: `[${memberText(member, format)}]` }),
-      "Remove member": ({ member, format }) => ({ remove: `[${memberText(member, format)}]` }),
+      "Add member": ({ member, format }) => ({ operation: "add", name: memberText(member, format) }),
+      "Remove member": ({ member, format }) => ({ operation: "remove", name: memberText(member, format) }),
     },
   },
   map: {
     inputs: () => [textInput("Field", "field"), textInput("Value", "value"), formatChoice()],
     buttons: {
-      "Put field": ({ field, value, format }) => ({ put: `{${fieldName(field, format)}: ${jsonText(value, format)}}` }),
-      "Remove field": ({ field, format }) => ({ remove: `[${fieldName(field, format)}]` }),
+      "Put field": ({ field, value, format }) => ({ operation: "put", name: fieldName(field, format), value: jsonText(value, format) }),
+      "Remove field": ({ field, format }) => ({ operation: "remove", name: fieldName(field, format) }),
     },
   },
 };
@@ -43,29 +44,15 @@ export class UpdateForm {
   #bucket = "";  // The bucket that the user has entered.
   #shown = null;  // The type for which the form was built, or null.
   #isListing = false;
-  #increment = null;  // {subject, id} of the last increment, until it is known to be applied.
+  #inputs = {};  // By type. They keep their text while another type is shown.
 
-  /** `send` is called with a function that returns the update for `bodyOf`, or throws RequestError. */
+  /** `send` is called with a function that returns the update, or throws RequestError. */
   constructor(send) {
     this.#form.addEventListener("submit", event => {
       event.preventDefault();
       const update = FORMS[this.#shown].buttons[event.submitter.textContent];
       send(() => update(this.#form.elements));
     });
-  }
-
-  /** Return the PATCH body for an update. An increment has an ID, so that it counts once if the user or the browser repeats it. */
-  bodyOf(target, update) {
-    const [[name, json]] = Object.entries(update);
-    if (name !== "increment") return `{"${name}": ${json}}`;
-    const subject = JSON.stringify([target, json]);
-    if (this.#increment?.subject !== subject) this.#increment = { subject, id: crypto.getRandomValues(new BigUint64Array(1))[0] };
-    return `{"increment": ${json}, "id": "dashboard-${this.#increment.id.toString(36)}"}`;
-  }
-
-  /** Give the next increment a new ID. */
-  onApplied() {
-    this.#increment = null;
   }
 
   /** Return "counter", "set" or "map", or null if the bucket is not known to have one of these types. */
@@ -112,20 +99,35 @@ export class UpdateForm {
     this.#form.hidden = type === null;
     if (type === null) return this.#form.replaceChildren();
     const { inputs, buttons } = FORMS[type];
-    this.#form.replaceChildren(...inputs(), html("div.buttons", {},
+    this.#form.replaceChildren(...this.#inputs[type] ??= inputs(), html("div.buttons", {},
       ...Object.keys(buttons).map((label, index) => html(index ? "button" : "button.primary", { type: "submit" }, label))));
   }
 }
 
+/** Return the amount of an increment. Throws RequestError. */
+function amountText({ value }) {
+  if (BigInt(value) >= INTEGER_MIN && BigInt(value) < -INTEGER_MIN) return value;
+  throw new RequestError("The amount does not fit in a signed 64-bit integer: enter a smaller one.");
+}
+
+function requireText({ name, value }) {
+  if (!value) throw new RequestError(`Enter a ${name}. For an empty one, select the format JSON and enter "".`);
+}
+
 /** Return a field name as JSON. In that format, a quoted name is read as it is shown, so it can have line breaks. */
 function fieldName(input, format) {
+  requireText(input);
   return input.value.startsWith('"') ? jsonText(input, format) : JSON.stringify(input.value);
 }
 
 /** Return a member of a set as JSON. Throws RequestError. */
 function memberText(input, format) {
-  const text = jsonText(input, format);
-  if (MEMBER.test(text.trim())) return text;
+  requireText(input);
+  const text = jsonText(input, format).trim();
+  if (/^-?\d+$/.test(text) && (BigInt(text) < INTEGER_MIN || BigInt(text) > MEMBER_MAX)) {
+    throw new RequestError("The member does not fit in 64 bits: enter a smaller integer, or select the format text.");
+  }
+  if (MEMBER.test(text)) return text;
   throw new RequestError('A member must be a string, an integer or {"base64": "..."}: correct it, or select the format text.');
 }
 
