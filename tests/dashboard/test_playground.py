@@ -223,7 +223,7 @@ def test_every_control_acts_and_an_action_after_rewinding_replaces_the_later_one
         "new node, f",
         "restarts",
     ]
-    assert [each for each in [*phrases, "mark a as down", "a is not running"] if each not in story(page)] == []
+    assert [each for each in [*phrases, "mark a as down", "not connect to a"] if each not in story(page)] == []
 
     page.locator("#steps li", has_text="succeeds").first.click()
     press(page, "Get")
@@ -307,6 +307,26 @@ def test_a_chosen_split_replays_from_its_link(page):
     assert faulty_links(page) == "a-d b-c b-e c-d d-e"
 
 
+def test_a_get_after_a_healed_split_blames_the_nodes_belief_and_succeeds_after_waiting(page):
+    press(page, "Split", "Wait 1 s", "Wait 1 s", "Heal all", "Get")
+
+    assert faulty_links(page) == ""
+    assert "a still believes that c, d and e are down. Press Wait" in page.inner_text("#sentence")
+    press(page, "Wait 1 s", "Wait 1 s", "Get")
+    assert "returns no value" in page.inner_text("#sentence")
+
+
+def test_a_delete_of_an_absent_key_reports_its_read_and_no_confirmations(page):
+    page.select_option("[name=w]", "3")
+    page.wait_for_selector(IDLE)
+
+    press(page, "e: Kill", "Wait 1 s", "Delete")
+
+    assert page.inner_text("#sentence").endswith(
+        "finds no value after 30 ms, read from R=2 owners, and changes no copy."
+    )
+
+
 def test_a_link_of_release_0_4_replays_with_the_same_owners(page, url):
     page.goto("about:blank")
     page.goto(f"{url}#run={LINK_OF_0_4}")
@@ -385,6 +405,19 @@ def test_undo_returns_to_the_step_that_was_shown_and_never_leaves_the_page(brows
         expect(page.locator("#title")).to_have_text("Quorums")
 
 
+def test_two_undos_without_a_gap_stay_in_the_playground(browser, url):
+    with open_page(browser, url) as opened:
+        page = opened.page
+        page.wait_for_selector(IDLE)
+        press(page, "Put")
+
+        page.locator("#undo").evaluate("undo => { undo.click(); undo.click(); }")
+
+        expect(page.locator("#undo")).to_be_disabled()
+        assert page.url.startswith(url)
+        assert "succeeds" not in story(page)
+
+
 def test_after_a_damaged_link_the_shown_run_can_be_copied_and_restored(page, url):
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
     press(page, "Put")
@@ -461,6 +494,19 @@ def test_a_phone_shows_whole_sentences_and_the_lesson_and_has_large_controls(bro
         assert page.evaluate(CLIPPED_SENTENCES) == []
         assert page.locator("#lesson").evaluate(IS_IN_VIEW)
         assert min(each.bounding_box()["height"] for each in page.locator("button:visible, select:visible").all()) >= 38
+
+
+def test_a_phone_shows_the_name_and_the_variants_of_a_finished_experiment(browser, url):
+    with open_page(browser, url, width=390, height=720) as opened:
+        page, names = opened.page, opened.page.locator("#preset")
+        page.wait_for_selector(IDLE)
+        width = names.bounding_box()["width"]
+        for name in ("sloppy-quorums", "hinted-handoff", "adding-a-node"):
+            choose(page, name)
+            page.keyboard.press("End")
+
+            assert all(each.evaluate(IS_IN_VIEW) for each in page.locator("#lesson, #variants button").all()), name
+        assert names.evaluate("list => { list.style.width = 'max-content'; return list.offsetWidth; }") <= width
 
 
 @pytest.mark.parametrize(("nodes", "width"), [(2, 390), (5, 390), (6, 390), (6, 1280)])

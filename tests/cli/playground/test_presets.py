@@ -32,7 +32,7 @@ ENDINGS = {
         (["returns the siblings 'tea, milk' and 'tea, eggs'"], dict.fromkeys("ab", CARTS)),
     ],
     "sloppy-quorums": [
-        (["it needs 2 owners, and reaches 1"], {}),
+        (["it needs 2 owners, and counts 1; c and d are down."], {}),
         (["c is down, so a stores 'milk' under 'cart' with a hint for c.", "succeeds"], dict.fromkeys("abe", MILK)),
         (["puts 'milk'", "put through e fails", "returns 'tea'"], dict.fromkeys("cde", TEA)),
         (["puts 'milk'", "succeeds", "returns 'tea'"], dict.fromkeys("abe", MILK) | dict.fromkeys("cd", TEA)),

@@ -10,6 +10,7 @@ from zdynamo.cli.playground.recorder import Recorder, Recorders
 from zdynamo.cli.playground.runs import ActionKind, BucketKind, InvalidRun, decode_run
 
 PAIR = {"nodes": 2, "n": 2}
+ONE_OWNER = "and counts 1; e is cut off from c and d."
 
 
 def record(run):
@@ -250,8 +251,8 @@ def test_an_unknown_outcome_says_whether_a_node_stored_the_write_and_advises_wai
 @pytest.mark.parametrize(
     ("strict", "endings"),
     [
-        (True, ["it needs 2 owners, and reaches 1."] * 3),
-        (False, ["or fallbacks with a value, and reaches 1.", "by W=2 nodes.", "it needs 2 owners, and reaches 1."]),
+        (True, [f"it needs 2 owners, {ONE_OWNER}"] * 3),
+        (False, [f"or fallbacks with a value, {ONE_OWNER}", "by W=2 nodes.", f"it needs 2 owners, {ONE_OWNER}"]),
     ],
 )
 def test_a_result_says_whether_only_owners_count(strict, endings):
@@ -273,3 +274,23 @@ def test_only_the_retried_put_mentions_its_receipt():
     assert [each for each in story if "receipt" in each] == [
         "d stores 'milk' under 'cart', with a receipt, because this write is a retry and must apply only once."
     ]
+
+
+@pytest.mark.slow
+def test_a_put_that_reads_says_why():
+    story = story_of(action(0, "split", side="ab"), action(0, "put", "a", "cart", "milk"), nodes=5, n=3)
+
+    assert any(each.startswith("a asks c, d and e for the key, because this put may be a retry") for each in story)
+
+
+@pytest.mark.slow
+def test_after_a_healed_split_a_hint_is_blamed_on_a_belief_and_is_soon_delivered():
+    actions = action(0, "split", side="ab"), action(2_000, "heal"), action(2_000, "put", "a", "cart", "milk")
+
+    recording = replay(*actions, end_ms=5_000, nodes=5, n=3, strict=False)
+
+    story = "\n".join("".join(step.parts) for step in recording.steps)
+    assert "a still believes that c and e are down, so a stores 'milk' under 'cart' with a hint for c and e." in story
+    assert {name: copy.hints for name, copy in recording.frames[-1].copies["cart"].items()} == {
+        name: [] for name in "cde"
+    }

@@ -1,4 +1,8 @@
-"""The sentences of a run. Each is derived from an action, a response, a message or a change between two frames."""
+"""The sentences of a run. Each is derived from an action, a response, a message or a change between two frames.
+
+A node acts on its opinion of the others, which can be outdated. A sentence that states an opinion names the node that
+holds it. Any other statement about a process or a link is true.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -13,6 +17,7 @@ from zdynamo.common.plurals import counted, joined
 Tone = Literal["action", "detail", "result", "failure"]
 
 MARK = "\0"  # Surrounds each node's name, which the page highlights. `repr` escapes it in keys and values.
+BELIEF = "still believes that"
 FAULTS = {
     "kill": "{node} is killed: it stops responding, but its disk survives.",
     "pause": "{node} is paused: its messages wait, and nothing tells the other nodes why it is silent.",
@@ -31,11 +36,11 @@ SENDS = {  # By the label of the message.
     "retry": "The client retries: it sends the write to {targets}, with the same request ID",
     "forward": "{sender} forwards the request to {targets}, which can coordinate this key",
     "write": "{sender} sends the write to {targets}",
-    "write + hint": "{sender} cannot reach every owner, so it sends the write to {targets} instead",
+    "write + hint": "{sender} does not expect every owner to respond, so it sends the write to {targets} instead",
     "missed write": "{sender} has a hint for {targets}, so it tries to deliver the missed write",
     "refused": "{sender} refuses the request from {targets}",
     "no hints": "{sender} refuses the write from {targets}: without hinted handoff, a fallback stores nothing",
-    "read": "{sender} asks {targets} for the key",
+    "read": "{sender} asks {targets} for the key{purpose}",
     "read repair": "{sender} has found a stale copy, so it sends the newest version to {targets} (read repair)",
     "prepare": "{sender} starts a vote: it asks {targets} for their values, and to ignore all earlier votes on the key",
     "accept": "{sender} asks {targets} to accept the state that it now stores, and waits for a majority",
@@ -47,6 +52,12 @@ SENDS = {  # By the label of the message.
     "finish": "{sender} knows that all keys are released, so it asks {targets} to let the transaction's record expire",
     "which keys?": "{sender} compares Merkle trees with {targets}: the top hashes differ, so it follows only the "
     "differing branches, and asks for their keys",
+}
+PURPOSES = {  # Why a write reads first, by its kind.
+    "put": ", because this put may be a retry, or its own copy may be behind",
+    "delete": ", to find the versions to delete",
+    "add": ", to base the update on the current value",
+    "remove": ", to base the update on the current value",
 }
 ROUTINES = {  # Messages that repeat, by label. Each sender's are described once between two actions.
     "fetch": "{senders} start{s} to fetch partitions from their current owners.",
@@ -63,14 +74,14 @@ OPINIONS = {
     "new suspect": "{observers} learn{s} about {names}, and wait{s} for a heartbeat to turn suspect into alive.",
     "alive": "{observers} now see{s} {names} as alive.",
     "suspect": "{observers} no longer hear{s} from {names}, and suspect{s} a failure.",
-    "unreachable": "{observers} cannot reach {names}, but another node can, so it is only unreachable, not down.",
+    "unreachable": "{observers} mark{s} {names} as only unreachable, not down, because another node got a response.",
     "down": "{observers} mark{s} {names} as down.",
 }
 FAILURES = {
     errors.ConditionFailed: "the key has changed since this client's get, so nothing is written",
-    errors.OutcomeUnknown: "too few nodes confirmed it, so its outcome is unknown. {aftermath}",
-    errors.DeadlineExceeded: "{node} did not respond in time",
-    errors.Unreachable: "{node} is not running",
+    errors.OutcomeUnknown: "{node} cannot confirm it, so its outcome is unknown. {aftermath}",
+    errors.DeadlineExceeded: "{node} has not returned a result in time",
+    errors.Unreachable: "the client could not connect to {node}",
 }
 
 
@@ -120,27 +131,37 @@ def describe_request(request: Request) -> Sentence:
     return Sentence(f"{client} {what}.", "action", action.key)
 
 
-def describe_outcome(request: Request, now_ms: int, setup: Setup, began: Frame, frame: Frame) -> Sentence:
-    """Describe the result of a request that was sent in the frame `began`, and has ended in `frame`."""
+def describe_outcome(request: Request, now_ms: int, setup: Setup, began: Frame, frame: Frame, last: str) -> Sentence:
+    """Describe the result of a request that was sent in the frame `began`, and has ended in `frame`.
+
+    `last` is the node that has responded last to any client.
+    """
     action, error = request.action, request.future.exception()
     node = marked(request.via) if request.via else "the cluster"
     subject = f"The {action.kind} through {node}" if request.via else f"The {action.kind}"
     after = f"after {now_ms - action.at_ms:,} ms"
+    is_unchanged = began.copies.get(action.key, {}) == frame.copies.get(action.key, {})
     if isinstance(error, errors.QuorumNotMet):
-        reason = f"it needs {_needed(action, error.needed, setup)}, and reaches {error.got}"
+        reason = f"it needs {_needed(action, error.needed, setup)}, and counts {error.got}"
+        owners = {owner for partition in request.partitions for owner in frame.ring.owners[partition]}
+        if obstacles := _obstacles(request.via or last, owners, frame):
+            reason += f"; {obstacles}" + ". Press Wait until it notices the recovery" * (BELIEF in obstacles)
         return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
     if action.kind == "transfer" and isinstance(error, errors.RequestError) and error.may_be_applied:
-        return Sentence(f"{subject} fails {after}: the client cannot tell whether it has committed.", "failure")
+        return Sentence(f"{subject} ends {after}: the client cannot tell whether it has committed.", "failure")
     if error:
-        is_unchanged = began.copies.get(action.key, {}) == frame.copies.get(action.key, {})
         aftermath = "No copy has changed" if is_unchanged else "Nodes that stored it keep it"
         aftermath += ". After a fault, wait until the nodes notice it" * _has_unnoticed_fault(began)
         reason = next((text for kind, text in FAILURES.items() if isinstance(error, kind)), "{error}")
         reason = reason.format(node=node, aftermath=aftermath, error=error)
         return Sentence(f"{subject} fails {after}: {reason}.", "failure", action.key)
-    letter, count = ("R", setup.r) if action.kind == "get" else ("W", setup.w)
+    has_found_nothing = action.kind == "delete" and not request.future.result()
+    letter, count = ("R", setup.r) if action.kind == "get" or has_found_nothing else ("W", setup.w)
     quorum = f"{letter}={counted(count, 'owner' if setup.strict else 'node')}"
     quorum = "a majority of the owners" if setup.bucket == "linearizable" else quorum
+    if has_found_nothing:
+        effect = ", and changes no copy" * is_unchanged
+        return Sentence(f"{subject} finds no value {after}, read from {quorum}{effect}.", "result", action.key)
     if action.kind != "get":
         return Sentence(f"{subject} succeeds {after}, confirmed by {quorum}.", "result", action.key)
     values = [format_value(value) for value in request.future.result().siblings]
@@ -148,15 +169,18 @@ def describe_outcome(request: Request, now_ms: int, setup: Setup, began: Frame, 
     return Sentence(f"{subject} returns {found} {after}, read from {quorum}.", "result", action.key)
 
 
-def describe_sends(flights: list[Flight], frame: Frame) -> Iterator[Sentence]:
+def describe_sends(flights: list[Flight], frame: Frame, pending: list[Request]) -> Iterator[Sentence]:
+    """Describe the messages. One that reads has a purpose only if all pending requests would have the same."""
+    purposes = {PURPOSES.get(request.action.kind, "") for request in pending}
+    purpose = purposes.pop() if len(purposes) == 1 else ""
     groups = defaultdict[tuple[str, str], dict[str, bool]](dict)
     for flight in flights:
         if flight.label in SENDS:
             groups[flight.sender, flight.label][flight.target] = flight.is_lost
     for (sender, label), targets in groups.items():
-        text = SENDS[label].format(sender=marked(sender), targets=listed(sorted(targets)))
+        text = SENDS[label].format(sender=marked(sender), targets=listed(sorted(targets)), purpose=purpose)
         lost = [name for name in sorted(targets) if targets[name]]
-        yield Sentence(f"{text}, but {_absence(lost, frame)}." if lost else f"{text}.")
+        yield Sentence(f"{text}, but {_obstacles(sender, lost, frame)}." if lost else f"{text}.")
 
 
 def describe_routines(flights: list[Flight]) -> Iterator[Sentence]:
@@ -168,6 +192,7 @@ def describe_routines(flights: list[Flight]) -> Iterator[Sentence]:
 def describe_copies(before: Frame, after: Frame, arrived: list[Flight], setup: Setup) -> Iterator[Sentence]:
     """Describe the changed copies, with one sentence for the nodes that made the same change."""
     sources = {flight.target: SOURCES[flight.label] for flight in arrived if flight.label in SOURCES}
+    coordinators = {flight.target: flight.sender for flight in arrived if flight.label == "write + hint"}
     for key, copies in after.copies.items():
         changes = defaultdict[tuple[str, str], list[str]](list)
         receipts = max((copy.receipts for copy in before.copies.get(key, {}).values()), default=0)
@@ -177,7 +202,8 @@ def describe_copies(before: Frame, after: Frame, arrived: list[Flight], setup: S
                 changes[_change(repr(key), old, new, sources.get(name, ""), receipts, setup)].append(name)
         for (verb, rest), names in changes.items():
             hints = copies[names[0]].hints if verb == "store" else []
-            cause = f"{_absence(hints, after)}, so " if hints else ""
+            obstacles = _obstacles(coordinators.get(names[0], names[0]), hints, after)
+            cause = f"{obstacles}, so " if obstacles else ""
             yield Sentence(f"{cause}{listed(names)} {verb}{_ending(names)} {rest}.", key=key)
 
 
@@ -262,6 +288,19 @@ def _ending(subjects: list[str]) -> str:
     return "s" if len(subjects) == 1 else ""
 
 
-def _absence(names: list[str], frame: Frame) -> str:
-    state = "down" if all(frame.processes[name] == "stopped" for name in names) else "out of reach"
-    return f"{listed(names)} {'is' if len(names) == 1 else 'are'} {state}"
+def _obstacles(observer: str, names: Iterable[str], frame: Frame) -> str:
+    """Return the clauses about why a node lacks these others: a true fault, or else its outdated opinion."""
+    groups = defaultdict[str, list[str]](list)
+    for name in sorted(set(names) - {observer}):
+        if frame.processes[name] == "stopped":
+            groups["{names} {are} down"].append(name)
+        elif (*sorted((observer, name)), None) in frame.links:
+            groups["{observer} is cut off from {names}"].append(name)
+        elif frame.processes[name] == "paused":
+            groups["{names} {are} paused"].append(name)
+        elif (opinion := frame.members.get(observer, {}).get(name)) in ("down", "unreachable"):
+            groups[f"{{observer}} {BELIEF} {{names}} {{are}} {opinion}"].append(name)
+    return ", and ".join(
+        text.format(observer=marked(observer), names=listed(group), are="is" if len(group) == 1 else "are")
+        for text, group in groups.items()
+    )

@@ -34,6 +34,7 @@ class Request:
     future: Future[Any]
     has_context: bool
     via: str  # The only node that the client uses, or empty if it fails over.
+    partitions: list[int]  # Those of its keys.
 
 
 class Player:
@@ -116,7 +117,8 @@ class Player:
             self._clients[via] = self._call(self._sim, "client", to=variable, via=via, deadline_ms=DEADLINE_MS)
         name = f"{action.kind}_{len(self.requests) + 1}"
         future = self._call(self._clients[via], method, *arguments, to=name, bucket=BUCKET, **options)
-        self.requests.append(Request(name, action, future.value, has_context="context" in options, via=via))
+        partitions = [self.sim.partition(key, bucket=BUCKET) for key in action.keys]
+        self.requests.append(Request(name, action, future.value, "context" in options, via, partitions))
 
     def _via(self, action: Action) -> str:
         return "" if self.setup.failover else action.node

@@ -150,16 +150,16 @@ class Recorder:
             self._add(narration.describe_members(before, after))
             self._add(narration.describe_ring(before, after))
             self._add(narration.describe_copies(before, after, arrived, player.setup))
-        self._add(narration.describe_sends(sent, after))
+        self._add(narration.describe_sends(sent, after, self._pending))
         self._add(
             narration.describe_routines([each for each in sent if (each.sender, each.label) not in self._described])
         )
         self._described.update((flight.sender, flight.label) for flight in sent)
-        ended = [request for request in self._pending if request.future.done()]
-        self._add(
-            narration.describe_outcome(request, player.time_ms, player.setup, self._sent_in[request.name], after)
-            for request in ended
-        )
+        for request in self._pending:
+            if request.future.done():
+                began = self._sent_in[request.name]
+                last = next((flight.sender for flight in reversed(self.flights) if flight.target == "client"), "")
+                self._add([narration.describe_outcome(request, player.time_ms, player.setup, began, after, last)])
         self._pending = [request for request in self._pending if not request.future.done()]
 
     def _refine_labels(self, sent: list[Flight], arrived: list[Flight]) -> None:

@@ -23,9 +23,11 @@ let recording = null;
 let shown = { fragment: "", preset: "" };  // The link to the recording, and the experiment that the page names.
 let lesson = "";  // Empty once the run differs from its preset.
 let queue = Promise.resolve();
+let isUndoing = false;  // The browser has yet to go back, so `history.state` is outdated.
 
 /** Run changes one at a time, so that each builds on the last. After an error, the previous run remains. */
 function change(task) {
+  isUndoing = false;
   byId("main").ariaBusy = "true";
   const mine = queue = queue.then(task).then(() => showError(""), error => showError(error.message)).then(() => {
     if (queue !== mine) return;  // The controls show a later change.
@@ -190,7 +192,11 @@ for (const kind of ["heal", "join", "purge"]) byId(kind).addEventListener("click
 byId("split").addEventListener("click", ({ target }) => target.ariaDisabled === "true" || split());
 byId("wait").addEventListener("click", () => act(() => [], WAIT_MS));
 byId("preset").addEventListener("change", ({ target }) => go(target.value && `preset=${target.value}`));
-byId("undo").addEventListener("click", () => history.state?.canUndo && history.back());
+byId("undo").addEventListener("click", () => {
+  if (isUndoing || !history.state?.canUndo) return;
+  isUndoing = true;
+  history.back();
+});
 byId("reset").addEventListener("click", () => change(async () => {
   await edit({ setup: recording.run.setup });
   playback.stopAt(0);
