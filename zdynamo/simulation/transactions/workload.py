@@ -14,6 +14,7 @@ from typing import Any
 
 from zdynamo.client.api.linearizable import make_append, make_compare_and_set
 from zdynamo.client.api.steps import Pause, Steps, StepsTo
+from zdynamo.client.api.transactions.busy_keys import BusyKeys
 from zdynamo.client.api.transactions.calls import State, TransactionCalls
 from zdynamo.client.api.transactions.runs import Run, Runs
 from zdynamo.client.engine.calls import Submission
@@ -72,6 +73,7 @@ class TransactionWorkload:
         self.coverage: Counter[str] = Counter()
         self.violations: list[Violation] = []
         self.ranges = RangeReader()
+        self.busy_keys = BusyKeys()  # Shared, as by the threads of one client.
         self.labels = (f"t{number}" for number in count(1))
         self.now = Recorder(simulation).now
 
@@ -216,7 +218,7 @@ class Session:
 
     def _run(self, function: Callable[[Call, Run], Steps], record: Call, key: bytes) -> StepsTo[Response]:
         """Drive a function as the clients' `run_transaction` does. The function returns its label, if it writes."""
-        runs = Runs(self._calls(), key, RETENTION_MS)
+        runs = Runs(self._calls(), key, RETENTION_MS, self._workload.busy_keys)
         while not runs.has_result:
             run = yield from runs.begin()
             self._workload.coverage["runs that reserve their keys"] += bool(run.ticket)
