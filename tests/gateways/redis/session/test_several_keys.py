@@ -103,9 +103,9 @@ def after_reads(relay, action):
     [
         "MSET a 1 b 1",
         "DEL a b",
-        "UNLINK a absent",
+        "UNLINK a nothing",
         "RENAME a b",
-        "RENAMENX a absent",
+        "RENAMENX a renamed",
         "MULTI; SET a 1; SET b 1; EXEC",
         "MULTI; GET a; SET b 1; EXEC",
         "MULTI; PING; DEL a b; EXEC",
@@ -346,10 +346,21 @@ async def test_a_node_holds_the_keys_of_a_read_if_they_always_change(relay, db, 
     monkeypatch.setattr("zdynamo.gateways.redis.database.transactions.TRANSACTION_KEYS_MAX", keys_max)
     after_reads(relay, lambda key, number: db.put_many(dict.fromkeys("ab", b"%d" % number), bucket=BUCKET))
 
-    ((a, b, *others),) = await send(relay, "MGET a b c absent")
+    ((a, b, *others),) = await send(relay, "MGET a b c nothing")
 
     assert (a, others) == (b, [b"0", None])
     assert writes_in(relay) == ["[get get get get]" if keys_max == 4 else "[get get]"]
+
+
+@pytest.mark.parametrize(("later", "gets"), [("MGET b a", 0), ("MGET a c", 6)])
+@in_event_loop
+async def test_a_read_of_keys_that_have_just_been_held_omits_its_passes(relay, db, monkeypatch, later, gets):
+    monkeypatch.setattr("zdynamo.client.api.transactions.busy_keys.BUSY_MS", TIMEOUT_MS)
+    after_reads(relay, lambda key, number: db.put("a", b"%d" % number, bucket=BUCKET))
+
+    await send(relay, "MGET a b", "PING", later)
+
+    assert relay.steps() == [*["get"] * 6, "[get get]", *["get"] * gets, "[get get]"]
 
 
 @pytest.mark.slow

@@ -4,8 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, field
 
+from zdynamo.client.api.transactions.busy_keys import BusyKeys
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.system import monotonic
@@ -44,6 +45,8 @@ class Context(Struct):
     # while it has only a single command (`single.py`).
     queues: dict[Target, Any] = {}
     writing: set[bytes] = set()  # The keys of the transactions that are writing. If two share a key, it may be missing.
+    busy_keys: BusyKeys = field(default_factory=BusyKeys)  # Those that a read-modify-write reserves at once.
+    changing_keys: BusyKeys = field(default_factory=BusyKeys)  # Those that a read has recently had to hold.
     read_bytes: int = 0  # Of the values that the transactions in progress have read.
 
     @property

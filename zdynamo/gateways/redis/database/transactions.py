@@ -6,7 +6,7 @@ Otherwise the operations are the function of a read-modify-write, which reserves
 
 from collections.abc import Sequence
 from itertools import compress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from zdynamo.client.api.steps import StepsTo
 from zdynamo.client.api.transactions.calls import Key, TransactionCalls, check_count
@@ -66,6 +66,7 @@ class Transaction(TransactionCalls):
         self._targets = {key: Target(target.token, target.bucket, key) for key in keys_of(operations)}
         self._conditions = {(bucket_of(number), key): each for (number, key), each in conditions.items()}
         self._keys = list(dict.fromkeys([*((target.bucket, key) for key in self._targets), *self._conditions]))
+        self._has_held = False
         self._read_bytes = 0  # Of the largest pass over the keys.
 
     async def run(self, *, is_joined: bool) -> Sequence[Reply] | None:
@@ -111,7 +112,7 @@ class Transaction(TransactionCalls):
         return [next(replies[operation.key]) for operation in self._operations]
 
     async def _read_and_write(self) -> Sequence[Reply] | None:
-        runs, replies = Runs(self), None
+        runs, replies = Runs(self, busy_keys=self._context.busy_keys), None
         while not runs.has_result:
             run = await self._context.client.run_steps(self._begin(runs))
             replies = await self._apply([run.reads[key] for key in self._keys], run)
@@ -157,7 +158,7 @@ class Transaction(TransactionCalls):
         if len(keys) < 2:
             return (yield from self.get(keys))
         if len(keys) <= TRANSACTION_KEYS_MAX and self._context.can_transact:
-            return (yield from self.read_atomically(keys))
+            return (yield from self._read_or_hold(keys))
         hot: set[Key] = set()
         while True:
             began_ms, cold = monotonic.now_ms(), [key for key in keys if key not in hot]
@@ -171,6 +172,20 @@ class Transaction(TransactionCalls):
             if self._context.is_too_late_to_write(retry_until_ms):
                 raise Unavailable(CHANGING, is_refusal=True)
             hot = hot | changed if 2 * len(hot | changed) <= len(keys) else set()
+
+    def _read_or_hold(self, keys: list[Key]) -> StepsTo[list[Read]]:
+        """Make an atomic read, but omit its passes if they have just failed for these keys."""
+        changing = self._context.changing_keys
+        if len(changing.among(keys, self.now_ms())) == len(keys):
+            return list((yield from self.read_locked(keys, skips_queue=False)).values)
+        reads = yield from self.read_atomically(keys)
+        for key in keys if self._has_held else ():
+            changing.record(key, self.now_ms(), is_busy=True)
+        return reads
+
+    def read_locked(self, keys: Sequence[Key], **fields: Any) -> StepsTo[Transacted]:
+        self._has_held = True
+        return super().read_locked(keys, **fields)
 
     def get(self, keys: Sequence[Key]) -> StepsTo[list[Read]]:
         """Get each key once, at any feature level, and within the limits on memory."""
