@@ -124,6 +124,22 @@ def pipeline(server: Server, size: int) -> Iterator[Call]:
     yield lambda _: _set_all(server.redis.client, names(size, unused_name()))
 
 
+def mset(server: Server, size: int) -> Iterator[Call]:
+    yield lambda _: expect(server.redis.client.mset(dict.fromkeys(names(size, unused_name()), VALUE)), True)
+
+
+def mget(server: Server, size: int) -> Iterator[Call]:
+    client = server.redis.filled(size)
+    wanted = names(size)
+    yield lambda _: expect(client.mget(wanted), [VALUE] * size)
+
+
+def rename(server: Server, _: int) -> Iterator[Call]:
+    pair = unused_name(), unused_name()
+    server.redis.client.set(pair[0], VALUE)
+    yield lambda index: expect(server.redis.client.rename(pair[index % 2], pair[1 - index % 2]), True)
+
+
 def multi(server: Server, size: int) -> Iterator[Call]:
     key = unused_name()
 

@@ -111,3 +111,12 @@ async def test_an_unauthenticated_connection_buffers_little(address: str) -> Non
             peer.send(*["PING"] * 100)
 
         assert not peer.is_read
+
+
+@pytest.mark.parametrize("line", ["MSET a 1 b 1", "RENAME a b", "MGET a b"])
+def test_a_command_on_several_keys_has_only_the_rights_of_its_caller(client: RedisClient, line: str) -> None:
+    *_, allowed, _, denied = client.pipeline(f"AUTH {WRITER}", "SET a 1", line, "SELECT 1", line)
+    _, _, of_reader = client.pipeline(f"AUTH {READER}", "SELECT 0", line)
+
+    assert not isinstance(allowed, Error) and code_of(denied) == "NOPERM"
+    assert of_reader == allowed if line.startswith("MGET") else code_of(of_reader) == "NOPERM"

@@ -11,7 +11,8 @@ from zdynamo.gateways.redis.replies import OK, Error
 from zdynamo.gateways.redis.session.buffers import SMALL_BYTES_MAX, BufferBudget
 from zdynamo.gateways.redis.session.connection import QUIET_S, STUCK_S
 from zdynamo.gateways.redis.session.keyless import PONG
-from zdynamo.gateways.redis.session.pipeline import NO_MEMORY, SHUTTING_DOWN, UNSENT_BYTES_MAX, WINDOW
+from zdynamo.gateways.redis.session.pipeline import NO_MEMORY, SHUTTING_DOWN, UNSENT_BYTES_MAX
+from zdynamo.gateways.redis.session.scheduler import WINDOW
 from zdynamo.testkit.cluster import InProcessCluster
 
 MIB = 2**20
@@ -219,7 +220,7 @@ async def test_the_end_of_input_closes_after_all_complete_requests_are_answered(
 async def test_a_lost_connection_completes_a_started_command_and_drops_later_ones(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
         peer = Peer(server)
-        peer.send("MSET " + " ".join(f"lost{index} 1" for index in range(WINDOW + 1)), "PING", "SET later 1")
+        peer.send("MSET " + " ".join(f"lost{index} 1" for index in range(WINDOW + 1)), "SET later 1")
 
         peer.is_closed = True
         peer.connection.connection_lost(None)
@@ -235,14 +236,14 @@ async def test_a_lost_connection_completes_a_started_command_and_drops_later_one
 async def test_shutdown_finishes_the_commands_in_progress_and_refuses_the_others(cluster: InProcessCluster) -> None:
     async with unbound_server(cluster) as server:
         idle, busy = Peer(server), Peer(server)
-        busy.send("INCR shutdown", "PING", "INCR shutdown")
+        busy.send("INCR shutdown", "INCR waiting", "PING", "INCR shutdown")
 
         for peer in (idle, busy):
             peer.connection.shut_down()
         busy.send("INCR shutdown", b"*2\r\n")
 
         assert idle.is_closed
-        assert await busy.replies() == [1, PONG, *[as_received(SHUTTING_DOWN)] * 3]
+        assert await busy.replies() == [1, as_received(SHUTTING_DOWN), PONG, *[as_received(SHUTTING_DOWN)] * 3]
         assert busy.has_eof
 
 

@@ -12,14 +12,13 @@ from zdynamo.gateways.redis.replies import OK, QUEUED
 from zdynamo.gateways.redis.resp import REPLY_BYTES_MAX
 from zdynamo.gateways.redis.session.keyless import PONG
 from zdynamo.gateways.redis.session.pipeline import (
-    EXTRA_JOBS_MAX,
     INTERNAL_ERROR,
     SKIPPED,
     STALE,
     TOO_LARGE,
     TURN_REQUESTS_MAX,
-    WINDOW,
 )
+from zdynamo.gateways.redis.session.scheduler import EXTRA_JOBS_MAX, WINDOW
 from zdynamo.gateways.shared.stall_guard import StallDetector
 from zdynamo.testkit.cluster import InProcessCluster
 

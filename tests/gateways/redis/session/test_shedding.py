@@ -10,7 +10,7 @@ from support.redis_peers import Peer, in_event_loop, unbound_server
 from zdynamo.client.engine.flow.control import CALLS_MAX
 from zdynamo.common.system.monotonic import now_ms
 from zdynamo.gateways.redis.replies import OK
-from zdynamo.gateways.redis.session.pipeline import WINDOW
+from zdynamo.gateways.redis.session.scheduler import WINDOW
 from zdynamo.gateways.shared.shedding import RETRY_TICKS, RUNNING_MIN, STORM_CALLERS, Caller
 
 

@@ -26,7 +26,7 @@ from zdynamo.gateways.redis.database.keyspace import Keyspace
 from zdynamo.gateways.redis.database.native import native_write
 from zdynamo.gateways.redis.database.requests import Conditions, Target
 from zdynamo.gateways.redis.replies import Refusal, Reply, Unavailable
-from zdynamo.protocol.client import ANY_VERSION, Found, Mutate, Mutated, Transacted, value_bytes_in
+from zdynamo.protocol.client import ANY_VERSION, Mutate, Mutated, Transacted
 from zdynamo.protocol.transactions import TRANSACTION_KEYS_MAX, TRANSACTION_LEVEL, KeyOperation
 
 T = TypeVar("T")
@@ -192,13 +192,14 @@ class Transaction(TransactionCalls):
         context, size = self._context, 0
         reads: list[Read] = []
         for start in range(0, len(keys), GET_KEYS_MAX):
-            targets = list(map(self._target, keys[start : start + GET_KEYS_MAX]))
+            part = keys[start : start + GET_KEYS_MAX]
+            targets = list(map(self._target, part))
             deadline_ms = context.timeout_ms if len(self._keys) > TRANSACTION_KEYS_MAX else self._left_ms()
             outcomes = yield Batch([target.read() for target in targets], read=raw_outcome, deadline_ms=deadline_ms)
-            for target, outcome in zip(targets, outcomes, strict=True):
-                target.version_in(outcome)  # Raises the failure of the read.
+            for key, target, outcome in zip(part, targets, outcomes, strict=True):
+                self._sizes[key] = len(outcome.siblings[0].value) if target.version_in(outcome) else 0
+                size += self._sizes[key]
             reads += outcomes
-            size += value_bytes_in(outcome for outcome in outcomes if type(outcome) is Found)
             self._count_bytes(size)
         return reads
 

@@ -62,6 +62,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._on_input_ended()
         self._is_lost = True
+        self.pipeline.refusal = SHUTTING_DOWN  # A waiting write could overwrite those of the next connection.
         self.pipeline.stop()
         self._advance()
 

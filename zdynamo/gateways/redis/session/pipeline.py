@@ -1,9 +1,6 @@
 """The execution of one client's commands, from received bytes to reply bytes, without sockets.
 
-Replies keep the order of the requests. Commands take effect in that order too, by the rule in `order.py`.
-
-Each batch reads and writes a whole collection, so a long pipeline needs large batches. A light command that fits its
-key's streak (`database/streaks.py`) is therefore an *extra* job, which does not count towards the connection's window.
+Replies keep the order of the requests. Commands take effect in that order too, as `scheduler.py` starts them.
 """
 
 import asyncio
@@ -11,19 +8,12 @@ import math
 import traceback
 from collections.abc import Callable, Coroutine
 from functools import partial
-from operator import attrgetter
 from typing import Any
 
-from msgspec import Struct
-
 from zdynamo.common.system.monotonic import now_ms
-from zdynamo.gateways.redis.commands import COMMANDS, Arguments, Operation, Plan, keys_of, plan
-from zdynamo.gateways.redis.database.context import is_script
+from zdynamo.gateways.redis.commands import COMMANDS, Arguments, Operation, Plan, plan
 from zdynamo.gateways.redis.database.failures import OVERLOADED
-from zdynamo.gateways.redis.database.requests import Conditions
-from zdynamo.gateways.redis.database.streaks import STREAK_MAX
 from zdynamo.gateways.redis.replies import (
-    NULL_ARRAY,
     CommandError,
     Error,
     Pushes,
@@ -44,14 +34,12 @@ from zdynamo.gateways.redis.resp import (
 from zdynamo.gateways.redis.session import transactions
 from zdynamo.gateways.redis.session.buffers import SMALL_BYTES_MAX
 from zdynamo.gateways.redis.session.dispatch import dispatch
-from zdynamo.gateways.redis.session.order import SCRIPT_COST, Access, Verdict, decide
+from zdynamo.gateways.redis.session.scheduler import Job, Scheduler
 from zdynamo.gateways.redis.session.state import Gateway, Session
 from zdynamo.gateways.redis.session.steps import Barrier, Conditional, Hangup, Step
 from zdynamo.gateways.shared.redis_metrics import outcome_of
 from zdynamo.gateways.shared.shedding import WAITED_TICKS, Caller
 
-WINDOW = 256  # Unanswered commands. Later ones wait.
-EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
 TURN_REQUESTS_MAX = 512  # After this many requests, other connections get a turn.
 COMMAND_ARGUMENTS = 3  # Those of a SET. Load shedding estimates the length of a pipeline without parsing it.
@@ -66,31 +54,6 @@ NO_MEMORY = Unavailable("TRYAGAIN too many large requests and replies are in pro
 INTERNAL_ERROR = Error(b"UNKNOWN internal error: see the gateway's log", failure="unknown")
 TOO_LARGE = Refusal(f"ERR the reply exceeds {REPLY_BYTES_MAX} bytes: read less data per command").reply
 
-_access_in = attrgetter("access")
-
-
-class Job(Struct, eq=False):
-    """A request whose reply has not reached the output."""
-
-    offset: int  # The position of the request in the input.
-    size: int  # The memory that the job occupies.
-    name: bytes = b""  # Empty unless the request was dispatched.
-    barrier: Barrier | None = None  # Set while the job waits for earlier ones.
-    task: "asyncio.Task[Step] | None" = None
-    may_have_written: bool = False
-    reply: bytes | None = None
-    has_failed: bool = False  # The reply is TRYAGAIN or UNKNOWN.
-    is_extra: bool = False
-
-
-class Work(Struct):
-    """The plan of a job."""
-
-    job: Job
-    plan: Plan
-    conditions: Conditions | None
-    access: Access
-
 
 class Pipeline:
     """Executes the requests in `parser`, and appends their replies to `output`.
@@ -99,8 +62,8 @@ class Pipeline:
     """
 
     __slots__ = (
-        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_key", "_on_progress",
-        "_shed_until_tick", "_skipped_until", "_stale_until", "_unwatched_until", "_waiting", "_window", "caller",
+        "_blocker", "_gateway", "_is_input_shed", "_jobs", "_jobs_bytes", "_on_progress", "_scheduler",
+        "_shed_until_tick", "_skipped_until", "_stale_until", "_unwatched_until", "caller",
         "final_error", "is_stopped", "needs_input", "output", "parser", "refusal", "session",
     )  # fmt: skip
 
@@ -116,17 +79,15 @@ class Pipeline:
         self.needs_input = True  # The parser has no complete request.
         self.is_stopped = False  # No further request will be taken from the parser.
         self.final_error: Error | None = None  # The reason for stopping, unless the client asked for it.
-        self.refusal: Error | None = None  # If set, the reply to every command that has not been dispatched.
+        self.refusal: Error | None = None  # If set, the reply to every command that has not started.
         self._gateway = gateway
         self._on_progress = on_progress
         self._jobs: list[Job] = []  # An empty deque would add 700 bytes to each idle connection.
         self._jobs_bytes = 0
         self._is_input_shed = False  # A pipeline is refused whole, because its client would repeat an admitted part.
         self._shed_until_tick = 0  # Earlier input belongs to the refused pipeline, whose end the protocol omits.
-        self._window = WINDOW  # Plus one for each extra job.
+        self._scheduler = Scheduler(self.session, self.caller, self._finish, self._on_exception, on_progress)
         self._blocker: Job | None = None  # Later requests wait until this job has finished.
-        self._waiting: list[Work] = []  # The plans that have not started.
-        self._key = b""  # The `Access.key` of the plans in progress.
         self._skipped_until = 0  # Requests before this input offset were sent before the client saw a failure.
         self._stale_until = 0  # Requests before this input offset may have waited through a pause of the process.
         self._unwatched_until = 0  # Requests before this offset were sent before the client saw a WATCH fail.
@@ -144,7 +105,7 @@ class Pipeline:
     @property
     def can_start(self) -> bool:
         """True if the parser may have a request, and nothing makes that request wait."""
-        if self.is_stopped or self._blocker or len(self._jobs) >= self._window:
+        if self.is_stopped or self._blocker or len(self._jobs) >= self._scheduler.window:
             return False
         unsent = len(self.output)
         return unsent < SMALL_BYTES_MAX or (
@@ -178,7 +139,7 @@ class Pipeline:
 
     def advance(self) -> None:
         """Start the commands that may start, and move finished replies to `output`."""
-        has_unsent_commands = not self.needs_input or self._blocker or self._waiting
+        has_unsent_commands = not self.needs_input or self._blocker or self._scheduler.waiting
         if has_unsent_commands and self._gateway.stalls.waited_ms() >= self._gateway.settings.timeout_ms:
             self._stale_until = self.parser.received_bytes
         self._resume()
@@ -203,7 +164,7 @@ class Pipeline:
 
     def interrupt(self) -> None:
         """Answer the commands in progress with errors, without waiting for their results."""
-        self._waiting.clear()
+        self._scheduler.waiting.clear()
         for job in self._jobs:
             if job.reply is None:
                 if job.task is not None:
@@ -288,7 +249,7 @@ class Pipeline:
                 return False
         except Exception:  # Nothing was sent. The general path fails in the same way, and reports the failure.
             return False
-        job.name, job.may_have_written, self._key = name, operation.writes, operation.key
+        job.name, job.may_have_written, self._scheduler.key = name, operation.writes, operation.key
         self.caller.on_started()
         return True
 
@@ -308,10 +269,12 @@ class Pipeline:
 
     def _take(self, job: Job, step: Step) -> None:
         """Begin the step that leads to a job's reply."""
+        if self._blocker is job:
+            self._blocker = None
         if isinstance(step, Plan):
-            self._take_plan(job, step, None)
+            self._scheduler.add(job, step)
         elif isinstance(step, Conditional):
-            self._take_plan(job, step.plan, step.conditions)
+            self._scheduler.add(job, step.plan, step.conditions)
         elif isinstance(step, Barrier):
             job.barrier, self._blocker = step, job
         elif isinstance(step, Hangup):
@@ -321,102 +284,15 @@ class Pipeline:
         else:
             self._finish(job, step)
 
-    def _take_plan(self, job: Job, planned: Plan, conditions: Conditions | None) -> None:
-        if not planned.operations:
-            return self._finish(job, planned.combine([]))
-        access = _access_of(planned, conditions, self.session.number, job.size)
-        self._waiting.append(Work(job, planned, conditions, access))
-        if self._blocker is job:
-            self._blocker = None
-
-    def _start_waiting(self) -> bool:
-        """Act on the verdict for the first waiting plan. Return False if it must keep waiting."""
-        waiting = self._waiting
-        job = waiting[0].job
-        refusal = self._refusal_of(job, writes=waiting[0].access.writes)
-        running = None if job is self._jobs[0] else self._key
-        verdict, count = decide(map(_access_in, waiting), running, may_run=not refusal, can_join=self._can_join)
-        if verdict is Verdict.WAIT:
-            return False
-        group = waiting[:count]
-        del waiting[:count]
-        try:
-            if verdict is Verdict.REFUSE:
-                self._finish(job, refusal)
-            else:
-                self._submit(group)
-        except Exception as error:
-            for work in group:
-                self._on_exception(work.job, error)
-        return True
-
     def _refusal_of(self, job: Job, *, writes: bool) -> Error | None:
-        if job.offset < self._skipped_until:
-            return SKIPPED
+        """Return the reason why a job that has waited may not run, if there is one."""
+        if self.refusal or job.offset < self._skipped_until:
+            return self.refusal or SKIPPED
         return STALE if writes and job.offset < self._stale_until else None
-
-    def _can_join(self, index: int) -> bool:
-        keys = keys_of(self._waiting[index].plan.operations)
-        return self._gateway.database.can_join_write(self.session.token, self.session.number, keys)
-
-    def _submit(self, group: list[Work]) -> None:
-        """Start one plan, or several joined ones."""
-        session, first, is_joined = self.session, group[0], len(group) > 1
-        operations = [each for work in group for each in work.plan.operations] if is_joined else first.plan.operations
-        if not (is_joined or first.conditions) and self._can_be_extra(first.plan):
-            self._count_extra(first.job, is_extra=True)
-        database = self._gateway.database
-        future = database.execute(session.token, session.number, operations, first.conditions, is_joined=is_joined)
-        self._key = b"" if is_joined else first.access.key
-        for work in group:
-            work.job.may_have_written = work.access.writes
-        count = 1 if self._key else len(operations)
-        self.caller.on_started(count)
-        future.add_done_callback(partial(self._on_result, group, count))
-
-    def _on_result(self, group: list[Work], count: int, future: "asyncio.Future[list[Reply] | None]") -> None:
-        """Answer a group. If one of several commands may be to blame for its failure, run each alone instead."""
-        self.caller.on_finished(count)
-        error = future.exception()
-        is_answered = group[0].job.reply is not None  # By `interrupt`.
-        if len(group) > 1 and not is_answered and isinstance(error, CommandError) and error.may_blame_one_command:
-            for work in group:
-                work.access.runs_alone = True
-                work.job.may_have_written = False
-            self._waiting[:0] = group
-        elif not is_answered:
-            self._answer(group, future)
-        self._on_progress(not self.caller.running or group[0].job.size > SMALL_BYTES_MAX)
-
-    def _answer(self, group: list[Work], future: "asyncio.Future[list[Reply] | None]") -> None:
-        end = 0
-        for work in group:
-            start = end
-            end += len(work.plan.operations)
-            try:
-                replies = future.result()
-                self._gateway.isolation.has_served_command = True
-                self._finish(work.job, NULL_ARRAY if replies is None else work.plan.combine(replies[start:end]))
-            except Exception as error:
-                self._on_exception(work.job, error)
-
-    def _can_be_extra(self, planned: Plan) -> bool:
-        if len(planned.operations) != 1 or self._gateway.extra_jobs >= EXTRA_JOBS_MAX:
-            return False
-        (operation,) = planned.operations
-        session = self.session
-        database = self._gateway.database
-        return operation.is_light and database.can_extend_batch(session.token, session.number, operation.key)
-
-    def _count_extra(self, job: Job, *, is_extra: bool) -> None:
-        change = is_extra - job.is_extra
-        job.is_extra = is_extra
-        self._window += change
-        self._gateway.extra_jobs += change
 
     def _resume(self) -> None:
         """Collect the finished replies, and start the jobs that have waited for them."""
-        jobs = self._jobs
+        jobs, waiting = self._jobs, self._scheduler.waiting
         while True:
             while jobs and (reply := jobs[0].reply) is not None:
                 if jobs[0].has_failed and jobs[0].offset >= self._skipped_until:
@@ -425,7 +301,9 @@ class Pipeline:
                 self.output += reply
             if jobs and jobs[0].barrier is not None:
                 self._run_barrier(jobs[0], jobs[0].barrier)
-            elif not (self._waiting and self._start_waiting()):
+            elif not waiting or not self._scheduler.start_next(
+                jobs[0], self._refusal_of(waiting[0].job, writes=waiting[0].access.writes)
+            ):
                 return
 
     def _run_barrier(self, job: Job, barrier: Barrier) -> None:
@@ -486,7 +364,7 @@ class Pipeline:
         job.reply, job.size = encoded, size
         job.barrier = job.task = None
         if job.is_extra:
-            self._count_extra(job, is_extra=False)
+            self._scheduler.count_extra(job, is_extra=False)
         if self._blocker is job:
             self._blocker = None
         if job.name:
@@ -514,17 +392,6 @@ class Pipeline:
     def _resize(self, job: Job, size: int) -> None:
         self._jobs_bytes += size - job.size
         job.size = size
-
-
-def _access_of(planned: Plan, conditions: Conditions | None, number: int, size: int) -> Access:
-    operations = planned.operations
-    if len(operations) == 1 and type(first := operations[0]) is Operation and not conditions:  # A shortcut.
-        return Access(first.key, first.writes, 1, size)
-    keys = keys_of(operations)
-    is_on_one_key = len(keys) == 1 and (not conditions or conditions.keys() == {(number, operations[0].key)})
-    cost = max(len(keys), sum(SCRIPT_COST if is_script(each) else 1 for each in operations))
-    writes = any(each.writes for each in operations)
-    return Access(operations[0].key if is_on_one_key else b"", writes, cost, size, runs_alone=bool(conditions))
 
 
 def _ignore_result(future: "asyncio.Future[Any]") -> None:
