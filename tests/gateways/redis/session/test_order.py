@@ -15,8 +15,9 @@ def access_of(word):
 
 def verdict_for(waiting, running=None, may_run=True):
     """A command ending with `!` runs alone, and one ending with `?` has a busy key."""
-    words = waiting.split()
-    return decide(map(access_of, words), running, may_run=may_run, can_join=lambda index: "?" not in words[index])
+    accesses = list(map(access_of, waiting.split()))
+    busy = [access for access, word in zip(accesses, waiting.split(), strict=True) if "?" in word]
+    return decide(accesses, running, may_run=may_run, can_join=lambda access: access not in busy)
 
 
 @pytest.mark.parametrize(
@@ -69,6 +70,6 @@ def test_a_command_that_may_not_run_is_refused_in_its_turn(running, waiting, exp
     ],
 )
 def test_a_group_is_bounded(cost, size, expected):
-    waiting = iter([Access(b"", True, cost, size)] * 1_000)
+    waiting = [Access(b"", True, cost, size)] * 1_000
 
-    assert decide(waiting, None, may_run=True, can_join=lambda index: True) == expected
+    assert decide(waiting, None, may_run=True, can_join=lambda access: True) == expected

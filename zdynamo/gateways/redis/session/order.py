@@ -5,9 +5,9 @@ until the earlier ones have finished. Consecutive reads or consecutive writes th
 one atomic read or transaction, which keeps their order because they all take effect at the same moment.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from itertools import chain
+from typing import TypeVar
 
 from msgspec import Struct
 
@@ -37,8 +37,11 @@ class Access(Struct):
     runs_alone: bool = False  # It has a WATCH, or was part of a group that one of its commands may have made fail.
 
 
+A = TypeVar("A", bound=Access)
+
+
 def decide(
-    waiting: Iterator[Access], running: bytes | None, *, may_run: bool, can_join: Callable[[int], bool]
+    waiting: Sequence[A], running: bytes | None, *, may_run: bool, can_join: Callable[[A], bool]
 ) -> tuple[Verdict, int]:
     """Return the verdict for the first waiting command, and the number of waiting commands to which it applies.
 
@@ -46,22 +49,22 @@ def decide(
         waiting: The commands that have not started, in order.
         running: The `key` of the commands in progress, or None if there are none.
         may_run: False if the first waiting command was sent before its client could see a failure, or may be stale.
-        can_join: Returns True if the waiting write at an index can be part of a transaction.
+        can_join: Returns True if a waiting write can be part of a transaction.
     """
-    first = next(waiting)
+    first = waiting[0]
     if running is not None and not (running and running == first.key):
         return Verdict.WAIT, 0
     if not may_run:
         return Verdict.REFUSE, 1
-    if running is not None:
+    if running is not None or len(waiting) == 1:
         return Verdict.START, 1
     count = rounds = cost = size = 0
     previous_key = b""
-    for each in chain([first], waiting):
+    for each in waiting:
         cost += each.cost
         size += each.size
         fits = cost <= JOINED_COST_MAX and size <= JOINED_BYTES_MAX and each.writes == first.writes
-        if each.runs_alone or not fits or (each.writes and not can_join(count)):
+        if each.runs_alone or not fits or (each.writes and not can_join(each)):
             break
         count += 1
         rounds += not each.key or each.key != previous_key

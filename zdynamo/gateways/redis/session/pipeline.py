@@ -302,7 +302,7 @@ class Pipeline:
             if jobs and jobs[0].barrier is not None:
                 self._run_barrier(jobs[0], jobs[0].barrier)
             elif not waiting or not self._scheduler.start_next(
-                jobs[0], self._refusal_of(waiting[0].job, writes=waiting[0].access.writes)
+                jobs[0], self._refusal_of(waiting[0].job, writes=waiting[0].writes)
             ):
                 return
 

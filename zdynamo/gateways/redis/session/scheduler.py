@@ -7,7 +7,6 @@ key's streak (`database/streaks.py`) is therefore an *extra* job, which does not
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from operator import attrgetter
 
 from msgspec import Struct
 
@@ -25,8 +24,6 @@ from zdynamo.gateways.shared.shedding import Caller
 WINDOW = 256  # Unanswered commands. Later ones wait.
 EXTRA_JOBS_MAX = STREAK_MAX  # For the whole process. Further light commands count towards their window.
 
-_access_in = attrgetter("access")
-
 
 class Job(Struct, eq=False):
     """A request whose reply has not reached the output."""
@@ -42,13 +39,12 @@ class Job(Struct, eq=False):
     is_extra: bool = False
 
 
-class Work(Struct):
+class Work(Access, kw_only=True):
     """The plan of a job."""
 
     job: Job
     plan: Plan
     conditions: Conditions | None
-    access: Access
 
 
 class Scheduler:
@@ -75,8 +71,7 @@ class Scheduler:
 
     def add(self, job: Job, planned: Plan, conditions: Conditions | None = None) -> None:
         if planned.operations:
-            access = _access_of(planned, conditions, self._session.number, job.size)
-            self.waiting.append(Work(job, planned, conditions, access))
+            self.waiting.append(_work_of(job, planned, conditions, self._session.number))
         else:
             self._finish(job, planned.combine([]))
 
@@ -87,7 +82,7 @@ class Scheduler:
         """
         waiting = self.waiting
         running = None if waiting[0].job is oldest else self.key
-        verdict, count = decide(map(_access_in, waiting), running, may_run=not refusal, can_join=self._can_join)
+        verdict, count = decide(waiting, running, may_run=not refusal, can_join=self._can_join)
         if verdict is Verdict.WAIT:
             return False
         group = waiting[:count]
@@ -102,8 +97,8 @@ class Scheduler:
                 self._on_exception(work.job, error)
         return True
 
-    def _can_join(self, index: int) -> bool:
-        keys = keys_of(self.waiting[index].plan.operations)
+    def _can_join(self, work: Work) -> bool:
+        keys = keys_of(work.plan.operations)
         return self._session.gateway.database.can_join_write(self._session.token, self._session.number, keys)
 
     def _submit(self, group: list[Work]) -> None:
@@ -114,9 +109,9 @@ class Scheduler:
             self.count_extra(first.job, is_extra=True)
         database = session.gateway.database
         future = database.execute(session.token, session.number, operations, first.conditions, is_joined=is_joined)
-        self.key = b"" if is_joined else first.access.key
+        self.key = b"" if is_joined else first.key
         for work in group:
-            work.job.may_have_written = work.access.writes
+            work.job.may_have_written = work.writes
         count = 1 if self.key else len(operations)
         self._caller.on_started(count)
         future.add_done_callback(partial(self._on_result, group, count))
@@ -128,7 +123,7 @@ class Scheduler:
         is_answered = group[0].job.reply is not None  # By `interrupt`.
         if len(group) > 1 and not is_answered and isinstance(error, CommandError) and error.may_blame_one_command:
             for work in group:
-                work.access.runs_alone = True
+                work.runs_alone = True
                 work.job.may_have_written = False
             self.waiting[:0] = group
         elif not is_answered:
@@ -163,12 +158,13 @@ class Scheduler:
         self._session.gateway.extra_jobs += change
 
 
-def _access_of(planned: Plan, conditions: Conditions | None, number: int, size: int) -> Access:
+def _work_of(job: Job, planned: Plan, conditions: Conditions | None, number: int) -> Work:
     operations = planned.operations
     if len(operations) == 1 and type(first := operations[0]) is Operation and not conditions:  # A shortcut.
-        return Access(first.key, first.writes, 1, size)
+        return Work(first.key, first.writes, 1, job.size, job=job, plan=planned, conditions=None)
     keys = keys_of(operations)
     is_on_one_key = len(keys) == 1 and (not conditions or conditions.keys() == {(number, operations[0].key)})
     cost = max(len(keys), sum(SCRIPT_COST if is_script(each) else 1 for each in operations))
     writes = any(each.writes for each in operations)
-    return Access(operations[0].key if is_on_one_key else b"", writes, cost, size, runs_alone=bool(conditions))
+    key = operations[0].key if is_on_one_key else b""
+    return Work(key, writes, cost, job.size, bool(conditions), job=job, plan=planned, conditions=conditions)
