@@ -2,7 +2,7 @@
 
 import pytest
 from msgspec.structs import replace
-from support.nodes import CLUSTER, LoneNode, layout_owned_by, request_id, sent, view
+from support.nodes import CLUSTER, LoneNode, get, layout_owned_by, request_id, responses, sent, view
 from support.records import record
 from support.reversions import durable_cluster, key_of, old_copies
 from support.scenarios import send_request
@@ -13,7 +13,7 @@ from zdynamo.core.transfer.witnesses import WAIT_MS
 from zdynamo.protocol.background import FetchJournal, FetchPartition, JournalPage
 from zdynamo.protocol.client import Checkpoint, CheckpointStepped
 from zdynamo.protocol.levels import NEWEST_LEVEL
-from zdynamo.protocol.peer import Frame, Hello, Ping, ReplicaStored, StoreReplica
+from zdynamo.protocol.peer import FetchReplica, Frame, Hello, Ping, ReplicaFetched, ReplicaStored, StoreReplica
 
 
 def revert_last_write(bucket="default"):
@@ -237,6 +237,22 @@ def test_a_member_that_is_down_is_awaited_unless_a_peer_confirms_that(down, is_a
     node.receive("b", replace(node.hello("b"), down=down))
 
     assert bool(node.node.placement.forming) is is_awaited
+
+
+def test_a_resumed_process_ignores_a_late_response_to_its_lost_run():
+    lost, resumed = LoneNode(), LoneNode()
+    [(_, early), *_] = sent(lost.submit(get(key=b"one")), FetchReplica)
+    for peer in "bc":
+        resumed.step(PeerUnreachable(peer))
+    for peer in "bc":
+        resumed.receive(peer, resumed.hello(peer))
+    resumed.confirm_clock()
+    [(_, fetch), *_] = sent(resumed.submit(get(key=b"other")), FetchReplica)
+
+    late = resumed.receive("b", ReplicaFetched(early.request, True, 0, b""))
+    own = resumed.receive("b", ReplicaFetched(fetch.request, True, 0, b""))
+
+    assert (responses(late), len(responses(own))) == ([], 1)
 
 
 def test_a_node_confirms_nothing_to_a_peer_that_it_had_lost():

@@ -93,6 +93,7 @@ def answer(origin: Origin, message: DataAnswer | LocalAnswer, *, after: int | No
 Kind = TypeVar("Kind", bound=Operation)
 
 TRANSFERS_PER_REQUEST = 4  # A forwarded write is transferred again to each replica before its response arrives.
+SKIP_MAX = 2**36  # Far more than the requests between a snapshot and its use. Millions of skips fit in 64 bits.
 SCAN_MS = 20  # Minimum interval between scans for timeouts.
 
 
@@ -123,6 +124,15 @@ class Pending:
     def oldest_number(self) -> int:
         """The lowest number of an operation in progress, or else the next number."""
         return min(self._operations, default=self._number + 1)
+
+    def draw_number(self) -> int:
+        """Return an unused number, for a request whose sender tracks the response itself."""
+        self._number += 1
+        return self._number
+
+    def skip_numbers(self, salt: int) -> None:
+        """Continue at an unrelated number, so that a late response to a lost run matches no new request."""
+        self._number += salt % SKIP_MAX
 
     def asked_by(self, number: int) -> tuple[Origin, bytes] | None:
         """Return an operation's origin and client request ID, or None if it has completed or has none."""

@@ -1,6 +1,7 @@
 """Applies the table of forfeits (`core/recovery_causes.py`) to the store, on the process thread."""
 
 from zdynamo.core.events import Randomness
+from zdynamo.core.pending import Pending
 from zdynamo.core.records.dots import Dots
 from zdynamo.core.recovery_causes import FORFEITS, Forfeit, RecoveryCause
 from zdynamo.core.replica.marks import Marks
@@ -21,13 +22,15 @@ class Trust:
     """Withdraws the trust in the store that the startup check or the membership has found unjustified."""
 
     def __init__(
-        self, replica: Replica, startup_check: StartupCheck, marks: Marks, dots: Dots, random: Randomness
-    ) -> None:
+        self, replica: Replica, startup_check: StartupCheck, marks: Marks, dots: Dots, pending: Pending,
+        random: Randomness,
+    ) -> None:  # fmt: skip
         """Give up the votes that the startup check doubts. The rest needs a layout to name the owned partitions."""
         self._replica = replica
         self._startup_check = startup_check
         self._marks = marks
         self._dots = dots
+        self._pending = pending
         self._random = random
         self._has_resumed = False  # Until the view reports the directory as old.
         self._is_reverted = False  # From the proof until the partitions recover.
@@ -76,12 +79,13 @@ class Trust:
         return None
 
     def renew_ids(self, salt: int) -> None:
-        """Draw a new actor and new voter IDs, because a resumed process would repeat those of its first run.
+        """Draw a new actor, voter IDs and request numbers, which a resumed process would share with its lost run.
 
         The snapshot includes the random source, so `salt` must differ between resumptions.
         """
         self._dots.change_actor((self._random.getrandbits(64) + salt * SALT_FACTOR) % 2**64)
         self._replica.votes.nonce = self._dots.actor
+        self._pending.skip_numbers(self._dots.actor)
 
     def adopt(self, placement: Placement, before: Placement | None) -> RecoveryCause:
         """Apply a view. Return the cause if all owned partitions must now recover, or else NONE."""
