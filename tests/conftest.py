@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.entropy import deterministic_PRNG
@@ -33,6 +34,8 @@ THREAD_EXIT_S = 10  # A thread may still be exiting after it has signalled its r
 started_programs: list[str] = []  # Since the setup of the current test began.
 
 clear_exported_settings()  # Before any test module reads the environment.
+# By default, a node in this process would log to the redirected output of a command under test.
+structlog.configure(logger_factory=structlog.WriteLoggerFactory(sys.__stderr__))
 
 settings.register_profile("random", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.register_profile("seeded", settings.get_profile("random"), derandomize=True)

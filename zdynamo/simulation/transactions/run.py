@@ -159,6 +159,7 @@ class TransactionRun(Run):
     def _faults_over(self, simulation: Simulation) -> Iterator[Violation]:
         """Check that no late frame can leave another intent, and that no removal can reach the restored cluster."""
         members = {member.record.id for view in simulation.views for member in view.members}
+        members.update(*(view.layout.voters for view in simulation.views))  # A removed owner still lowers majorities.
         has_late_frames = simulation.network.impaired_links(simulation.nodes, since_ms=simulation.time_ms)
         if has_late_frames or members.intersection(self.faults.gone.values()):
             yield Violation("progress", "a link is still impaired, or a lost member has not been removed")
