@@ -12,6 +12,7 @@ from zdynamo.core.replica.marks import FINAL_MS
 from zdynamo.core.store import DiskSpace
 from zdynamo.protocol.client import Absent, ChangeBucket, ClientAnswer, Done, Put, Refused
 from zdynamo.protocol.layouts import LayoutPromise
+from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.network import QUEUE_MAX
 from zdynamo.simulation.node import SAVE_SYNCS
 from zdynamo.simulation.simulator import Simulation
@@ -273,3 +274,14 @@ def test_a_client_whose_only_seed_was_starting_learns_the_other_nodes() -> None:
     simulation.run_until(lambda: len(outcomes) == 2, 6_000)
 
     assert [type(outcome) for outcome in outcomes] == [Absent, Done]
+
+
+def test_a_restart_of_all_nodes_includes_a_removed_node_that_a_restore_has_started() -> None:
+    simulation = cluster()
+    faults = FaultSchedule(simulation, Random(1), {}, losses=1)
+    faults.kill("a")
+    simulation.start("a", "b")
+
+    faults.restart_all()
+
+    assert sorted(simulation.nodes) == sorted(NAMES)

@@ -129,6 +129,7 @@ class FaultSchedule:
         """Stop all nodes gracefully, step their clocks, and start them again."""
         for name in list(self.simulation.nodes):
             self.simulation.stop(name)
+            self.down.discard(name)  # A restore may have started a node that a fault had removed.
         self.simulation.shared_clock_offset_ms += clock_step_ms
         self.revive()
 
