@@ -64,6 +64,14 @@ def test_the_search_revises_the_order_of_concurrent_writes() -> None:
     assert violated([*writes, read(7, 8, x=1)], "t1", "t2") == []
 
 
+@pytest.mark.parametrize(("balance", "expected"), [(None, []), (1, ["serializable"])])
+def test_the_search_does_not_try_every_order_of_many_concurrent_appends(balance: Value, expected: list[str]) -> None:
+    labels = [f"t{number}" for number in range(30, 0, -1)]
+    appends = [Call(0, 1, "committed", {label: [Access("journal", "append", f"{label} ")]}) for label in sorted(labels)]
+
+    assert violated([*appends, read(2, 3, journal=" ".join(labels) + " ", a=balance)], *labels) == expected
+
+
 def test_an_unknown_outcome_may_take_effect_much_later_or_never() -> None:
     history = [transfer("t1", 0, 1, "unknown"), read(2, 3, a=None)]
 

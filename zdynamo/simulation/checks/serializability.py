@@ -90,9 +90,10 @@ class _Node(NamedTuple):
     state: State
 
 
-def check(history: Iterable[Call], labels: Iterable[str]) -> Iterator[Violation]:
+def check(history: Sequence[Call], labels: Iterable[str]) -> Iterator[Violation]:
     """Check a history in which every key starts absent. `labels` are those of the final journals."""
     counts = Counter(labels)
+    last_read = {each.key: each.value for call in history for each in call.observed if each.action == "is"}
     entries = []
     for call in history:
         applied = [label for label in call.runs for _ in range(counts[label])]
@@ -100,10 +101,23 @@ def check(history: Iterable[Call], labels: Iterable[str]) -> Iterator[Violation]
             yield Violation("truthful-outcomes", f"a call took effect {len(applied)} times: {call}")
         elif call.runs and call.outcome == ("not committed" if applied else "committed"):
             yield Violation("truthful-outcomes", f"a call {'took' if applied else 'has no'} effect: {call}")
-        if accesses := [*(call.runs[applied[0]] if applied else ()), *call.observed]:
+        if accesses := [*_pin_appends(call.runs[applied[0]] if applied else (), last_read), *call.observed]:
             entries.append(_Entry(call.called, inf if call.outcome == "unknown" else call.returned, accesses, call))
     if blocked := _search(sorted(entries, key=lambda entry: entry.called)):
         yield Violation("serializable", blocked)
+
+
+def _pin_appends(accesses: Iterable[Access], last_read: dict[str, Value]) -> Iterator[Access]:
+    """Require each append to follow the labels that precede its own in the last read of its journal.
+
+    That read requires the same, but the search would try every order of concurrent appends before it got there.
+    """
+    for access in accesses:
+        if access.action == "append":
+            earlier, label, _ = f" {last_read.get(access.key)}".partition(f" {access.value}")
+            if label:
+                yield Access(access.key, "is", f"{earlier[1:]} " if earlier else None)
+        yield access
 
 
 def _search(entries: Sequence[_Entry]) -> str:
