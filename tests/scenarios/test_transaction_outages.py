@@ -354,3 +354,25 @@ def test_the_calls_of_a_blocked_key_do_not_crowd_out_those_of_other_keys(limits)
 
     assert set(map(type, responses)) == {Mutated}
     assert bank.leftovers()
+
+
+@pytest.mark.parametrize("kind", ["get", "increment"])
+@pytest.mark.parametrize("is_owner", [False, True])
+def test_a_chunk_of_steps_leaves_a_paused_proposer_whose_timeout_has_grown(kind, is_owner):
+    bank = Bank(nodes=5)
+    owners = bank.sim.owners("any", bucket=BUCKET)
+    keys = [bank.find(prefix, owners.__eq__) for prefix in "xyz"]
+    coordinator = owners[1] if is_owner else min(set(bank.sim.names) - set(owners))
+    ordinary = next(key for key in map(str, count()) if {owners[0], coordinator} <= set(bank.sim.owners(key)))
+    bank.sim.delay(owners[0], coordinator, 300)
+    bank.sim.client(via=coordinator).put(ordinary, "slow", w=3)
+    bank.sim.heal()
+    bank.sim.run(3_000)
+    request = replace(bank.transaction([]), operations=tuple(KeyOperation(BUCKET, key.encode(), kind) for key in keys))
+
+    bank.sim.pause(owners[0])
+    began_ms = bank.sim.time_ms
+    response = send_request(bank.simulation, coordinator, request)
+
+    assert type(response) is Transacted
+    assert bank.sim.time_ms - began_ms < 500

@@ -1,7 +1,8 @@
 """Sends the steps of large transactions in chunks, one for each first owner and set of voters.
 
 Like a client's chunk, this is only a shortcut (`chunks.py`). A step can be repeated, so any step without a prompt
-result is then routed alone, where it meets every refusal, wait and failover.
+result is then routed alone, where it meets every refusal, wait and failover. A chunk's timeout grows with earlier
+delays of its proposer, so a late chunk also pings the owners, and ends once the proposer lags behind another one.
 """
 
 from collections import defaultdict
@@ -25,6 +26,7 @@ from zdynamo.protocol.keyspace import BUCKET_BYTES_MAX, partition_of, storage_ke
 from zdynamo.protocol.steps import STEP_RESPONSES, Decide, KeyStep, RunSteps, StepsRun
 
 CHUNK_STEPS_MIN = 3  # Fewer steps would save little, and need another round trip whenever a key is busy.
+RECHECK_MS = 50  # The interval at which a late chunk compares the pings of its owners.
 
 Receive = Callable[[int, Any], list[Effect]]  # Takes the index and the response of a step.
 
@@ -35,6 +37,8 @@ class StepChunk(Operation):
     """Some of the steps of one round, which share a proposer."""
 
     answer_type = StepsRun
+    owners: tuple[NodeId, ...]  # The proposer is the first.
+    timeout_at_ms: int
 
     def __init__(self, steps: Sequence[KeyStep], indexes: list[int], receive: Receive, now_ms: int) -> None:
         super().__init__()
@@ -68,7 +72,8 @@ class StepChunks(Service):
             for index, step in enumerate(steps):
                 effects += self._route(partial(receive, index), step, self._step.now_ms + step.deadline_ms)
             return effects
-        for owner, indexes in self._divide(steps):
+        for owners, indexes in self._divide(steps):
+            owner = owners[0]
             chunk = StepChunk(steps, indexes, receive, self._step.now_ms)
             if len(indexes) < CHUNK_STEPS_MIN or not self._is_prompt(owner):
                 effects += self._complete(chunk, [None] * len(indexes))
@@ -76,13 +81,15 @@ class StepChunks(Service):
                 effects += self._execute(chunk.steps, partial(self._on_executed_here, chunk))
             else:
                 chunk.waiting = {owner}
-                chunk.due_ms = self._step.now_ms + self._timeout_ms(owner, chunk.steps)
+                chunk.owners = owners
+                chunk.timeout_at_ms = self._step.now_ms + self._timeout_ms(owner, chunk.steps)
+                chunk.due_ms = min(chunk.timeout_at_ms, self._step.now_ms + RECHECK_MS)
                 self._pending.add(chunk, self)
                 effects.append(Send(owner, RunSteps(chunk.number, tuple(chunk.steps)), after=0))
         return effects
 
-    def _divide(self, steps: Sequence[KeyStep]) -> list[tuple[NodeId, list[int]]]:
-        """Return the first owner and the indexes of each chunk."""
+    def _divide(self, steps: Sequence[KeyStep]) -> list[tuple[tuple[NodeId, ...], list[int]]]:
+        """Return the owners and the indexes of each chunk."""
         placement = self._placement
         readers = placement.readers
         groups: defaultdict[tuple[NodeId, frozenset[NodeId]], list[int]] = defaultdict(list)
@@ -91,8 +98,8 @@ class StepChunks(Service):
             owners = readers[partition_of(step.bucket.encode(), step.key, placement.partitions, placement.grouped)]
             groups[owners[0], frozenset(owners)].append(index)
         return [
-            (owner, indexes[start : start + CHUNK_KEYS_MAX])
-            for (owner, _), indexes in groups.items()
+            ((first, *sorted(voters - {first})), indexes[start : start + CHUNK_KEYS_MAX])
+            for (first, voters), indexes in groups.items()
             for start in range(0, len(indexes), CHUNK_KEYS_MAX)
         ]
 
@@ -144,9 +151,17 @@ class StepChunks(Service):
         return self._complete(chunk, message.responses)
 
     def on_failure(self, owner: NodeId, chunk: StepChunk, *, unavailable: bool = False) -> list[Effect]:
-        return self.on_timeout(chunk)
+        return self._split(chunk)
 
     def on_timeout(self, chunk: StepChunk) -> list[Effect]:
+        now_ms, peers = self._step.now_ms, self._placement.others_up(chunk.owners)
+        lag_ms = self._round_trips.lag_ms(chunk.owners[0], peers, needed=1)
+        if now_ms >= chunk.timeout_at_ms or lag_ms > self._limits.replica_timeout_ms:
+            return self._split(chunk)
+        self._pending.reschedule(chunk, min(chunk.timeout_at_ms, now_ms + RECHECK_MS))
+        return self._round_trips.probe(peers)
+
+    def _split(self, chunk: StepChunk) -> list[Effect]:
         if chunk.answered:
             return []
         self._pending.drop(chunk)
