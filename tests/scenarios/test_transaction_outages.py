@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from support.scenarios import request_id, send_request
 
 from zdynamo import Increment, Put
-from zdynamo.client.api.transactions.methods import transact
+from zdynamo.client.api.transactions.methods import calls_of, transact
 from zdynamo.core.records.dots import BIRTH_BYTES
 from zdynamo.core.records.register import decode_register
 from zdynamo.core.transactions.records import idempotent_record_key
@@ -376,3 +376,23 @@ def test_a_chunk_of_steps_leaves_a_paused_proposer_whose_timeout_has_grown(kind,
 
     assert type(response) is Transacted
     assert bank.sim.time_ms - began_ms < 500
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_the_retry_of_an_old_locked_read_does_not_wait_for_the_attempt_of_its_lost_coordinator(fault):
+    bank = Bank(nodes=5)
+    coordinator = bank.sim.owners("any", bucket=BUCKET)[0]
+    keys = ["any", bank.find("key", lambda owners: coordinator not in owners)]
+    bank.client.put_many(dict.fromkeys(keys, 1))
+    calls, responses = calls_of(bank.client, None, None), []
+    bank.sim.run(2_000)  # As if the gets had taken this long. The read then has the longest patience.
+
+    def read():
+        responses.append((yield from calls.read_locked([(BUCKET, key.encode()) for key in keys])))
+
+    bank.client._run_in_background(read())
+    bank.simulation.run_until(lambda: bank.leftovers() >= 4)
+    getattr(bank.sim, fault)(coordinator)
+    bank.sim.run(1_000)
+
+    assert [len(each.values) for each in responses] == [2]

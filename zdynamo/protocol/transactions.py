@@ -59,7 +59,7 @@ class Transact(Struct, array_like=True, tag=36, frozen=True):
     memo: bytes = b""  # at most 64 KiB, which every repetition of a commit returns
     ticket: bytes = b""  # from an earlier response, to keep its priority and to replace its reservations
     reserves: bool = False  # a locked read keeps its keys for its ticket, but need not see one moment
-    age_ms: int = 0  # of the call; it backdates a new ticket, and others wait twice as long, from 500 to 4,000 ms
+    age_ms: int = 0  # of the call by now; it backdates a new ticket, and others wait twice as long, from 0.5 to 4 s
     known_layout: int = 0  # as in `Put`, but unchanged while an earlier attempt may have committed
     trace: bytes = b""  # as in `Get`
     token: bytes = b""

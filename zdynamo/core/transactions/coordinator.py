@@ -120,7 +120,9 @@ class Coordinator(Service):
         if self._pending.unanswered and self._pending.free_requests(self._limits) < len(request.operations):
             return [Reply(client, self._admission.overloaded(request.request))]
         if not request.ticket:
-            began_ms = max(0, self._clock.wall_ms - request.age_ms)
+            # A retry must be older than the earlier copies, or it would wait for the intents of a lost coordinator.
+            lead_ms = max(0, request.attempt - 1) * self._clock.skew_ms
+            began_ms = max(0, self._clock.wall_ms - request.age_ms - lead_ms)
             request = replace(request, ticket=(began_ms << 64 | self._random.getrandbits(64)).to_bytes(16))
         patience_ms = max(2 * request.age_ms, PATIENCE_MS + len(request.operations) // KEYS_PER_MS)
         transaction = Transaction(request, due_ms, min(patience_ms, PATIENCE_MS_MAX))
