@@ -32,7 +32,7 @@ def test_the_table_has_a_line_per_node_and_a_total() -> None:
 
     headline, header, a, b, c, total, *reported = top.lines(before, after, 80)
 
-    assert headline == "cluster c  2 of 3 alive  layout 1  all agree"
+    assert headline == "cluster c  2 of 3 alive  layout 1  the 2 that respond agree"
     assert cells(header) == [
         "NODE",
         "STATE",
@@ -52,6 +52,14 @@ def test_the_table_has_a_line_per_node_and_a_total() -> None:
     assert cells(c) == ["c", "down", *"--------"]
     assert cells(total) == ["all", "12%", "40", "0.8/1.0", "60", "2.5/3.0", "0", "12.3k", "7"]
     assert reported == ["a: c is down"]
+
+
+def test_the_headline_reports_agreement_only_among_nodes_that_respond() -> None:
+    everyone = snapshot(description("a"), description("b"), description("c"))
+    alone = snapshot(description("a"), "timed out", "timed out")
+
+    assert top.headline(everyone).endswith("3 of 3 alive  layout 1  all agree")
+    assert top.headline(alone).endswith("3 of 3 alive  layout 1")
 
 
 def test_updates_of_counters_sets_and_maps_count_as_puts() -> None:
