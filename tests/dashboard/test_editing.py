@@ -447,7 +447,7 @@ def test_a_read_of_the_old_value_leaves_an_outcome_unknown_but_a_later_version_r
     expect(page.locator("#unresolved")).to_be_empty()
 
 
-def test_a_counter_that_is_full_of_ids_is_incremented(browser):
+def test_a_counter_that_is_full_of_ids_is_refused_with_a_remedy(browser):
     shape = Shape(nodes=1, buckets=BUCKETS, limits={"entries_max": 1})
     with InProcessCluster(shape) as cluster, cluster.client() as db, http_server(cluster) as server:
         cluster.wait_until_ready()
@@ -455,8 +455,9 @@ def test_a_counter_that_is_full_of_ids_is_incremented(browser):
         with open_page(browser, f"{server.url}/#bucket=counters&key=full") as opened:
             update(opened.page, "Increment")
 
-            expect_outcome(opened.page, "Updated: full")
-        assert db.get("full", bucket="counters").value == 2
+            expect_outcome(opened.page, "Not updated: full")
+            expect(opened.page.locator("#outcome")).to_contain_text('"zdynamo counter" adds without one.')
+        assert db.get("full", bucket="counters").value == 1
 
 
 def test_an_update_that_changes_nothing_is_reported_as_unchanged(page, db):

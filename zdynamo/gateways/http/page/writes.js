@@ -9,7 +9,6 @@
 //   isConditional  The write applies only to the version that was shown.
 //   isRepeatable   `send` can be called again after an unknown outcome, and the write then applies only once.
 //   ignoresExpiry  The write does not use the selected expiry.
-//   instead        Fields that replace those of the write for a second attempt, if the cluster refuses the first.
 // `send` keeps the result of `prepare` in `prepared`.
 
 import { RequestError, errorOf, jsonOf, messageOf, pathOf, request } from "./api.js";
@@ -29,12 +28,9 @@ export async function send(write) {
     const { method, resource = "keys", query = {}, headers, body } = write.prepared ??= await write.prepare();
     const parameters = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== null));
     const path = pathOf(resource, write.target.bucket, write.target.key) + (String(parameters) && `?${parameters}`);
-    const { instead } = write;
-    write.instead = null;  // It must not follow a repetition, because this attempt may apply.
     isSent = true;
     const response = await request(method, path, headers, body);
-    const result = { ...resultOf(response), line: response.line };
-    return instead && result.code === "refused" ? send(Object.assign(write, instead)) : result;
+    return { ...resultOf(response), line: response.line };
   } catch (error) {
     return { state: isSent ? "unknown" : "refused", reason: messageOf(error), line: "" };
   }
@@ -49,11 +45,12 @@ function resultOf(response) {
   // A 5xx proves that nothing was written only if it is the API's own 501 or 503, and not a proxy's.
   const isRefused = status < 500 || Boolean(answer.error) && (status === 501 || status === 503);
   const reason = answer.error ? reasonOf(errorOf(response)) : `The status was ${status}.`;
-  return { state: isRefused ? "refused" : "unknown", reason, code: answer.error?.code };
+  return { state: isRefused ? "refused" : "unknown", reason };
 }
 
-/** Return an error of the API as a sentence. The form calls the parameter `ttl_ms` a duration. */
+/** Return an error of the API as a sentence. The form calls the parameter `ttl_ms` a duration, and does not show increment IDs. */
 function reasonOf(error) {
+  if (error.includes(" increment IDs, ")) return `${sentence(error)} The dashboard needs an ID to count once. "zdynamo counter" adds without one.`;
   return error.startsWith("ttl_ms is ") ? "The duration is invalid or too long: enter one such as 90s, 1h30m or 7d." : sentence(error);
 }
 
@@ -149,7 +146,7 @@ export function updateKey(target, updateOf, expiry) {
 
 const patch = (body, ttl) => ({ method: "PATCH", query: { ttl_ms: ttl }, headers: { "content-type": JSON_TYPE }, body });
 
-/** Give an increment a new ID, so that it counts once if the browser repeats it. A counter that is full of IDs gets none. */
+/** Give an increment a new ID, so that it counts once if the browser repeats it. A counter that is full of IDs refuses it. */
 async function prepareIncrement(write, { increment }, ttl) {
   const id = `dashboard-${crypto.getRandomValues(new BigUint64Array(1))[0].toString(36)}`;
   const isNew = (ttl !== null || increment === "0") && !(await readKey(write.target)).values.length;
@@ -157,7 +154,6 @@ async function prepareIncrement(write, { increment }, ttl) {
   write.remark = write.ignoresExpiry && "The counter has kept its expiry: press Extend expiry to change it.";
   write.isUnchanged = () => increment === "0" && !isNew;
   write.isRepeatable = true;
-  write.instead = { isRepeatable: false, prepared: patch(`{"increment": ${increment}}`, ttl) };
   return patch(`{"increment": ${increment}, "id": "${id}"}`, ttl);
 }
 
