@@ -10,11 +10,12 @@ from support.clusters import eventually
 from support.deadlines import SETUP_MS
 from support.secured import secured_node, token
 
-from zdynamo import AsyncClient, Client
+from zdynamo import AsyncClient, Client, Delete
 from zdynamo.client.api.announcements import announce
 from zdynamo.client.io.loop import LoopClient
 from zdynamo.common.security.tokens import credentials_of
 from zdynamo.gateways.redis.database.keyspace import Keyspace
+from zdynamo.server.log import CHANGES_MAX
 
 TOKEN = token("night-job", writes=("*",))
 BUCKET = "redis0"
@@ -85,6 +86,35 @@ def test_a_drop_is_logged_with_its_token_and_count(node):
 
     eventually(lambda: logged(logs, "bucket.dropped") == [("bucket.dropped", BUCKET, 3)])
     assert logged(logs) == [("destructive.started", "drop", BUCKET, "night-job")]
+
+
+def test_the_deletes_of_batches_and_transactions_are_logged(node):
+    address, logs = node
+    keys = [f"secret/{number}" for number in range(20)]
+    expected = {("destructive.deletes", bucket, "night-job") for bucket in ("first", "default", BUCKET)}
+
+    with Client(address, token=TOKEN, deadline_ms=SETUP_MS) as db:
+        db.delete_many(keys, bucket="first")  # A new client sends no chunks.
+        db.delete_many(keys)
+        db.transact(map(Delete, keys), bucket=BUCKET)
+
+    eventually(lambda: {each[:3] for each in logged(logs)} == expected)
+    assert "secret" not in str(logs)
+
+
+def test_frequent_actions_do_not_suppress_the_lines_of_others(node):
+    address, logs = node
+
+    with Client(address, token=TOKEN, deadline_ms=SETUP_MS) as db:
+        for _ in range(3 * CHANGES_MAX):
+            db._run(announce("delete_prefix", "cache"))
+        db.delete_prefix("secret/", bucket=BUCKET)
+        db._run(announce("delete_prefix", "cache"))
+        db.drop_bucket(BUCKET, force=True)
+
+    started = [(action, bucket) for _, action, bucket, _ in logged(logs, "destructive.started")]
+    assert started.count(("delete_prefix", "cache")) < 3 * CHANGES_MAX
+    assert {("delete_prefix", BUCKET), ("drop", BUCKET)} <= set(started)
 
 
 def test_an_action_that_destroys_nothing_is_not_logged(node):

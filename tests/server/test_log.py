@@ -9,7 +9,7 @@ import structlog
 
 from zdynamo.config.options import LogSettings
 from zdynamo.gateways.shared.log import ProcessLog
-from zdynamo.server.log import CHANGES_MAX, Log, configure
+from zdynamo.server.log import CHANGES_MAX, LIMITS_MAX, Log, configure
 
 
 class RecordingLog(Log):
@@ -45,6 +45,22 @@ def test_rate_limits_are_per_event_name() -> None:
     log.throttled("warning", "request.malformed", {})
 
     assert [name for _, name, _ in log.lines] == ["frame.malformed", "request.malformed"]
+
+
+def test_subjects_share_a_rate_limit_only_while_there_are_too_many() -> None:
+    log = RecordingLog()
+
+    def lines_for(subjects: range) -> int:
+        log.lines.clear()
+        for subject in subjects:
+            log.change("info", "destructive.started", {}, burst=1, subject=subject)
+        return len(log.lines)
+
+    while_full = lines_for(range(LIMITS_MAX + 10))
+    log.now += 1
+    log.catch_up()
+
+    assert (while_full, lines_for(range(-10, 0))) == (LIMITS_MAX + 1, 10)
 
 
 def test_the_last_suppressed_event_is_logged_later() -> None:
