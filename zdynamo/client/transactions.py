@@ -132,7 +132,7 @@ class Transaction(BaseTransaction[V, N]):
             written value, which has no version yet.
 
         Raises:
-            Refused: The bucket is not linearizable, or the transaction would have more than 1,000 keys.
+            Refused: The bucket is not linearizable, or the transaction would have more than 1,250 keys.
             RequestError: The request failed. `Client` lists the subclasses.
             Malformed: The stored value cannot be decoded, or does not fit the handle's type.
 

@@ -8,7 +8,8 @@ from zdynamo.protocol.admin import RequestId
 from zdynamo.protocol.linearizable import ANY_VERSION
 
 TRANSACTION_LEVEL = 7  # The feature level from which nodes serve transactions.
-TRANSACTION_KEYS_MAX = 1_000
+# Each key counts towards `limits.requests_max`, whose default must also fit other requests and repeated steps.
+TRANSACTION_KEYS_MAX = 1_250
 TRANSACTION_BYTES_MAX = 4 * 2**20  # Of the keys, content types and new values of all operations.
 LOCKED_READ_BYTES_MAX = 32 * 2**20  # Of the values that it returns. Half of `limits.in_flight_bytes_max` also applies.
 IDEMPOTENCY_KEY_BYTES_MAX = 1_024
@@ -50,7 +51,7 @@ class Transact(Struct, array_like=True, tag=36, frozen=True):
     cluster: str
     deadline_ms: int
     bucket: str  # the scope of the idempotency key; any bucket name
-    operations: tuple[KeyOperation, ...]  # at most 1,000, with 4 MiB of keys and values
+    operations: tuple[KeyOperation, ...]  # at most 1,250, with 4 MiB of keys and values
     issued_ms: int = 0  # as in `Mutate`
     attempt: int = 1
     idempotency_key: bytes = b""  # a later request with this key returns the first outcome, and changes nothing

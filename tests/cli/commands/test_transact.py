@@ -53,7 +53,7 @@ def test_a_file_from_windows_reads_like_any_other(run):
         (b"", (), "not valid JSON"),
         (b"[]", (), "is not a transaction"),
         ([{"op": "set", "key": "k"}], (), "operations[0].op"),
-        ([{"op": "delete", "key": "k"}] * 1_001, (), "divide it"),
+        ([{"op": "delete", "key": "k"}] * 1_251, (), "divide it"),
         ([{"op": "put", "key": "k", "value": 2**64}], (), "cannot store"),
         ([{"op": "get", "key": "\ud800"}], (), "key"),
         ([{"op": "get", "key": "k"}, {"op": "delete", "key": "j"}], (), "operation 0 is a get"),

@@ -145,8 +145,8 @@ def test_an_idempotency_key_is_kept_for_its_retention(zdynamo_simulation, db):
 @pytest.mark.parametrize(
     ("call", "error", "message"),
     [
-        (lambda db: db.transact(Put(str(each), 1) for each in count()), errors.InvalidArgument, "than 1000 keys"),
-        (lambda db: db.get_many(map(str, count()), atomic=True), errors.InvalidArgument, "than 1000 keys"),
+        (lambda db: db.transact(Put(str(each), 1) for each in count()), errors.InvalidArgument, "than 1250 keys"),
+        (lambda db: db.get_many(map(str, count()), atomic=True), errors.InvalidArgument, "than 1250 keys"),
         (lambda db: db.transact([Put("bob", bytes(4 * 2**20))]), errors.InvalidArgument, "at most 4194304"),
         (lambda db: db.transact([Put("bob", 1), Delete(b"bob")]), errors.InvalidArgument, "'bob' .* twice"),
         (lambda db: db.transact([Put("bob", 1), Put("k" * 5000, 1)]), errors.InvalidArgument, "5000 bytes"),

@@ -396,8 +396,8 @@ LARGE = bytes(TRANSACTION_BYTES_MAX // 2)
 @pytest.mark.parametrize(
     ("operations", "fields", "reason"),
     [
-        ([], {}, "has 0 operations: use 1 to 1000"),
-        (puts(b"", [b"%d" % each for each in range(TRANSACTION_KEYS_MAX + 1)]), {}, "has 1001 operations"),
+        ([], {}, "has 0 operations: use 1 to 1250"),
+        (puts(b"", [b"%d" % each for each in range(TRANSACTION_KEYS_MAX + 1)]), {}, "has 1251 operations"),
         (puts(LARGE), {}, "bytes of keys and values: use at most"),
         (puts(b"", [b"x", b"y", b"x"]), {}, "operations 0 and 2 have the same key"),
         (puts(b"", [b"x", b""]), {}, "in operation 1, the key has 0 bytes"),
@@ -454,6 +454,22 @@ def test_each_key_counts_as_a_request_but_an_idle_node_admits_any_transaction():
     assert type(owners.transact(puts(b"", keys[:5]))) is Overloaded
     owners.resume()
     assert type(owners.transact(puts(b"", keys), via="a")) is Transacted
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("names", ["a", "abc"])
+def test_the_largest_transaction_commits_in_one_attempt_and_leaves_capacity_for_others(names):
+    owners = Coordinators(names)
+    keys = [b"%d" % each for each in range(TRANSACTION_KEYS_MAX)]
+    longest = [key.ljust(TRANSACTION_BYTES_MAX // len(keys)) for key in keys]
+    requests = [owners.transaction(puts(b"", each)) for each in ([b"x", b"y"], longest, [b"v", b"w"])]
+
+    for request in requests:
+        owners.send("a", request)
+    owners.wait(FINISH_DELAY_MS)
+
+    assert [type(owners.response(each)) for each in requests] == [Transacted] * 3
+    assert (owners.nodes["a"].counters["transactions.attempts"], owners.intents(longest)) == (3, [])
 
 
 def test_a_locked_read_of_too_many_bytes_is_refused():

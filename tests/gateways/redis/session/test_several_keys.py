@@ -233,7 +233,7 @@ def test_only_a_deletion_may_have_more_keys_than_a_transaction(client, name):
     keys = [f"limit{number}" for number in range(TRANSACTION_KEYS_MAX + 1)]
     pairs = [word for key in keys for word in (key, 1)]
 
-    assert b"more than 1000 keys" in client.call("MSET", *pairs).text
+    assert b"more than 1250 keys" in client.call("MSET", *pairs).text
     assert client.call("EXISTS", *keys) == 0
     assert client.call("MSET", *pairs[2:]) == client.call("MSET", *pairs[:2]) == OK
     assert client.call("MGET", *keys) == [b"1"] * len(keys)
@@ -258,7 +258,8 @@ async def test_a_long_deletion_reveals_that_it_has_partly_run(relay, db, monkeyp
         is_refused = isinstance(request, Transact) and request.operations[0].key == refused
         return Refused.invalid(request.request, "no") if is_refused else relay.forward(request)
 
-    monkeypatch.setattr("zdynamo.gateways.redis.session.dispatch.TRANSACTION_KEYS_MAX", 2)
+    monkeypatch.setattr("zdynamo.gateways.redis.session.dispatch.TRANSACTION_KEYS_MAX", 3)
+    monkeypatch.setattr("zdynamo.gateways.redis.session.dispatch.PART_KEYS_MAX", 2)
     relay.script = refuse
 
     assert (code_of(*await send(relay, "DEL a b c d")), values_in(db, "abc")) == (code, values)

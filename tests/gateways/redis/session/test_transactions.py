@@ -130,7 +130,7 @@ def test_the_watch_ends_with_unwatch_or_the_block(client: RedisClient, key: str,
 def test_a_connection_watches_at_most_as_many_keys_as_a_transaction_has(client: RedisClient) -> None:
     assert client.call("WATCH", *range(TRANSACTION_KEYS_MAX)) == client.call("WATCH", 0) == OK
 
-    assert b"at most 1000 keys" in client.call("WATCH", "further").text
+    assert b"at most 1250 keys" in client.call("WATCH", "further").text
 
 
 @pytest.mark.parametrize("block", [["SET {0}x 1"], ["MSET {0}a 1 {0}x 1"], ["GET {0}x"], ["SET {0}x 1", "PING"]])

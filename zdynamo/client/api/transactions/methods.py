@@ -48,7 +48,7 @@ def transact(
 ) -> StepsTo[TransactionResults]:
     """Apply several operations atomically: all take effect at one moment, or none does.
 
-    The keys can be in any linearizable buckets. A transaction has up to 1,000 different keys, and 4 MiB of keys and
+    The keys can be in any linearizable buckets. A transaction has up to 1,250 different keys, and 4 MiB of keys and
     values. If other transactions hold its keys, it waits for them, until the deadline.
 
     Args:

@@ -58,7 +58,7 @@ TOO_LARGE = f"the values have more than {TRANSACTION_BYTES_MAX} bytes: read fewe
     ),
 )
 async def transact(request: Request) -> Response:
-    """Change or read up to 1,000 keys of linearizable buckets atomically."""
+    """Change or read up to 1,250 keys of linearizable buckets atomically."""
     transaction, header = await request.json(JsonTransaction), request.header(IDEMPOTENCY_KEY.name)
     request.admit(len(transaction.operations))
     if header is None and RETENTION.name in request.query:

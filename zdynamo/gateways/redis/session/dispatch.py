@@ -13,6 +13,7 @@ from zdynamo.gateways.redis.session.table import Kind, Row, find_row, report_uns
 from zdynamo.gateways.shared.redis_metrics import UNSUPPORTED
 from zdynamo.protocol.transactions import TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX
 
+PART_KEYS_MAX = 256  # Of a deletion that cannot be atomic. A busy node refuses large transactions first.
 CONTROLS: dict[bytes, Callable[[Session, Arguments], Step]] = {
     b"multi": transactions.multi,
     b"exec": transactions.execute,
@@ -56,10 +57,10 @@ def _step_of(session: Session, row: Row, arguments: Arguments) -> Step:
 
 
 def _keys_per_deletion(arguments: Arguments) -> int:
-    """Return the number of a deletion's keys that certainly fit in one transaction."""
+    """Return the number of a deletion's keys that share one transaction."""
     if len(arguments) <= TRANSACTION_KEYS_MAX + 1 and sum(map(len, arguments[1:])) <= TRANSACTION_BYTES_MAX:
         return TRANSACTION_KEYS_MAX
-    return max(1, min(TRANSACTION_KEYS_MAX, TRANSACTION_BYTES_MAX // max(map(len, arguments))))
+    return max(1, min(PART_KEYS_MAX, TRANSACTION_BYTES_MAX // max(map(len, arguments))))
 
 
 async def _delete_in_parts(session: Session, arguments: Arguments, size: int) -> Reply:
