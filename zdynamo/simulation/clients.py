@@ -67,11 +67,12 @@ class UnreliableDriver(VirtualDriver):
     """A driver whose connections occasionally break while a request is in flight."""
 
     late_ratio = 0.0  # The share of writes that the network delays.
+    has_resets = True
 
     def send(self, address: str, messages: list[ClientRequest]) -> None:
         simulation, name = self.simulation, name_of(address)
         for _ in messages:
-            if self._random.random() < RESET_RATIO:
+            if self._random.random() < RESET_RATIO and self.has_resets:
                 simulation.at(simulation.network.delayed_ms(), self._break, name)
         if (
             self.late_ratio

@@ -27,7 +27,7 @@ from zdynamo.simulation.checks.history import Key
 from zdynamo.simulation.checks.register_invariants import no_registers
 from zdynamo.simulation.checks.serializability import Call
 from zdynamo.simulation.checks.trace import Line, format_trace
-from zdynamo.simulation.clients import connect
+from zdynamo.simulation.clients import UnreliableDriver, connect
 from zdynamo.simulation.faults.members import CHANGE_RETRY_MS
 from zdynamo.simulation.faults.schedule import FaultSchedule
 from zdynamo.simulation.faults.steps import INTERRUPTIONS, STEP_KINDS
@@ -181,6 +181,7 @@ class TransactionRun(Run):
         name, kind = random.choice(sorted(simulation.nodes)), random.choice(kinds)
         abandoning, waiting = self._connect(), self._connect()
         abandoning.unreachable, waiting.unreachable = set(simulation.nodes) - {name}, {name}
+        waiting.has_resets = False  # After a lost response, the short `receipt_ms` could leave the outcome unknown.
         _, end = self.faults.inject(kind, partial(INTERRUPTIONS[kind], name=name))
         self._start_transfer(abandoning)
         self._run_for(ABANDONED_MS)
@@ -230,7 +231,7 @@ class TransactionRun(Run):
         self._skip_future(START_WALL_MS + self.simulation.time_ms + 2 * RETENTION_MS)
         return self._until([partial(no_registers, bucket=RECORDS_BUCKET), cluster_invariants.indexed], REAPED_MS)
 
-    def _connect(self, *, is_faulty: bool = False) -> VirtualDriver:
+    def _connect(self, *, is_faulty: bool = False) -> UnreliableDriver:
         return connect(self.simulation, self._fork(), self._cluster, is_faulty=is_faulty)
 
     def _on_commit(self, name: str, staged: dict[bytes, bytes | None]) -> None:
