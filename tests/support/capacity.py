@@ -34,6 +34,7 @@ class Cluster:
     def __init__(self, per_s, *, distance_ms=1, clients=1):
         self.per_s = per_s
         self.distance_ms = distance_ms
+        self.fsync_ms = 0  # Delays the response to a chunk, without occupying the cluster.
         self.now_ms = 0
         self.busy_until_ms = 0.0
         self.longest_backlog_ms = 0.0
@@ -135,5 +136,5 @@ class Cluster:
             response = Done(message.request, b"")
             self.busy_until_ms += 1000 / self.per_s
         self.longest_backlog_ms = max(self.longest_backlog_ms, self.busy_until_ms - self.now_ms)
-        at_ms = self.busy_until_ms + self.distance_ms
+        at_ms = self.busy_until_ms + self.distance_ms + self.fsync_ms * isinstance(message, WriteKeys)
         heappush(self._responses, (at_ms, next(self._numbers), core, Answered(address, response)))

@@ -6,7 +6,7 @@ from support.capacity import Cluster
 
 from zdynamo.client.engine.events import Cancelled, Disconnected
 from zdynamo.client.engine.flow.control import LONG_QUEUE_BYTES_MAX, RESERVED_PLACES
-from zdynamo.client.engine.flow.window import WINDOW
+from zdynamo.client.engine.flow.window import CHUNKS_WINDOW, WINDOW
 from zdynamo.client.engine.outcomes import NO_PROGRESS, NOT_STARTED, NoNodeReached
 from zdynamo.protocol.client import Found, SiblingValue
 from zdynamo.protocol.keyspace import partition_of
@@ -48,6 +48,25 @@ def test_chunks_queue_only_briefly_ahead_of_other_clients(cold_ms):
     assert cluster.successes(put_many(cluster, KEYS)) == 3_000
     assert cluster.now_ms <= cold_ms + 155
     assert cluster.longest_backlog_ms <= 50
+
+
+@slow
+def test_the_window_of_chunks_grows_on_slow_disks_after_a_fast_call():
+    cluster = Cluster(200_000)
+    cluster.successes([cluster.put()])
+    cluster.fsync_ms = 200
+
+    assert cluster.successes(put_many(cluster, KEYS * 4)) == 12_000
+    assert cluster.now_ms <= 0.6 * 12_000 / CHUNKS_WINDOW * cluster.fsync_ms
+
+
+@pytest.mark.parametrize("per_s", [10_000, 20_000])
+def test_the_window_of_chunks_stays_short_on_busy_nodes_after_a_fast_call(per_s):
+    cluster = Cluster(per_s)
+    cluster.successes([cluster.put()])
+
+    assert cluster.successes(put_many(cluster, KEYS * 3)) == 9_000
+    assert cluster.longest_backlog_ms <= 1.15 * CHUNKS_WINDOW * 1000 / per_s
 
 
 @slow

@@ -123,7 +123,7 @@ class Window:
         served = totals.finished - totals.unserved
         self.deadline_ms = totals.deadlines_ms / totals.finished
         if served > totals.finished / 2:
-            self._update_baselines(load, latency_ms)
+            self._update_baselines(load, latency_ms, has_chunks=has_chunks)
         self.latency_ms = latency_ms
         self._fastest_ms = min(self._fastest_ms, latency_ms)
         round_trip_ms = max(self._fastest_ms, min(latency_ms, self._health.distance_ms))
@@ -147,9 +147,11 @@ class Window:
         halved = min(load, self.size) / 2  # One bad round may be only a pause.
         self.size = max(WINDOW_MIN, halved, min(by_queueing, by_deadline))
 
-    def _update_baselines(self, load: int, latency_ms: float) -> None:
+    def _update_baselines(self, load: int, latency_ms: float, *, has_chunks: bool) -> None:
         """Lower a baseline at any load, but raise it only at its own, to which the window shrinks if it is too low."""
         if load <= self._standard_size + WINDOW_MIN or latency_ms < self._standard_ms:
             self._standard_ms = min(latency_ms, self.latency_ms or inf)
+        elif has_chunks and min(load, self.size) <= CHUNKS_WINDOW:  # It shrinks no further, and includes some queueing.
+            self._standard_ms = max(self._standard_ms, min(latency_ms, self.latency_ms) - BATCHING_MS)
         if min(load, self.size) <= WINDOW_MIN or latency_ms < self._unloaded_ms:
             self._unloaded_ms = latency_ms
