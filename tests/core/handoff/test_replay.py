@@ -229,6 +229,15 @@ def test_a_hint_is_retried_after_a_timeout() -> None:
     assert node.hint_backlog == {node.others[0]: HintBacklog(1, len(RECORD))}
 
 
+def test_a_backlog_has_time_to_cross_a_slow_link() -> None:
+    node = fallback_with_hints(20, record=record(bytes(2_000)))
+    first = replayed_hints(node.advance(0))
+
+    again = [each for _ in range(4) for each in replayed_hints(node.advance(RETRY_MS))]
+
+    assert (len(first), again) == (20, [])
+
+
 def test_a_silent_target_is_sent_a_hint_once_per_second() -> None:
     node = fallback_with_hints()
 

@@ -25,6 +25,7 @@ from zdynamo.protocol.statistics import HintsHeld
 
 WINDOW = 64  # Records in flight per target. `RoundTrips.window` multiplies this for a distant target.
 WINDOW_BYTES = 2**20  # Bytes in flight per target. The last record may exceed it.
+SLOW_BYTES_PER_MS = 5  # The slowest link for which the timeout of a hint allows.
 SCAN_MAX = 400  # Hints examined per step, including those with nothing to send.
 
 
@@ -210,9 +211,9 @@ class Handoff(Service):
         return effects
 
     def _send(self, target: NodeId, key: bytes, record: bytes, replay: Replay) -> list[Effect]:
-        """Send a hint. Its timeout grows with the bytes in flight, so that a few lost hints are soon sent again."""
-        fullness = min(1, (replay.bytes_in_flight + len(record)) / WINDOW_BYTES)
-        timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, max(RETRY_MS, int(fullness * TIMEOUT_MS)))
+        """Send a hint. A few lost ones are soon sent again, but a backlog may need long to cross a slow link."""
+        transfer_ms = min(TIMEOUT_MS, self._hints.backlogs[target].bytes // SLOW_BYTES_PER_MS)
+        timeout_ms = self._response_times.timeout_ms([target], ReplicaStored, max(RETRY_MS, transfer_ms))
         due_ms = self._step.now_ms + timeout_ms
         operation = ReplayedHint(target, key, xxh3_64_intdigest(record), len(record), due_ms, replay)
         self._pending.add(operation, self)
