@@ -534,6 +534,16 @@ def test_small_keys_do_not_wait_behind_large_ones_whose_calls_fail_as_overloaded
     assert type(owners.response(appends[-1])) is Overloaded
 
 
+def test_a_medium_value_does_not_wait_behind_large_ones():
+    owners, keys = with_large_values()
+    owners.run(owners.put("a", bytes(6_000), b"medium"), "abc")
+    for key in keys[:3]:
+        owners.send("a", owners.mutation("append", key, value=b"!"))
+    owners.in_flight.clear()
+
+    assert type(owners.transact([operation("append", b"medium", value=b"!")], via="a")) is Transacted
+
+
 def test_the_values_of_locked_reads_count_towards_the_bytes_in_flight():
     owners, keys = with_large_values()
     owners.withheld = Release

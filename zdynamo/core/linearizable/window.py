@@ -8,6 +8,7 @@ that, and must never refuse a Release. Proposals of large registers therefore ta
 from collections.abc import Callable
 from functools import partial
 
+from zdynamo.core.congestion import LARGE_BYTES
 from zdynamo.core.context import NodeContext, Service
 from zdynamo.core.events import Effect
 from zdynamo.core.linearizable.proposals import Proposal
@@ -25,12 +26,13 @@ class ProposalWindow(Service):
         self._start = start
         self._continuations = context.continuations
         self._free_bytes = WINDOW_SHARE * self._limits.in_flight_bytes_max
+        self._reserve_bytes = self._free_bytes / 4  # For medium registers, which stalled large ones must not block.
         self._last_request = b""  # Of the proposal that was queued last.
         self.queue: dict[Proposal, None] = {}  # Oldest first.
 
     def admit(self, proposal: Proposal, size: int) -> bool:
         """Count a register of this many bytes until `release`, or return False if the window is full."""
-        if self._free_bytes <= 0:
+        if self._free_bytes + (self._reserve_bytes if size <= LARGE_BYTES else 0) <= 0:
             return False
         self._free_bytes -= size
         proposal.window_bytes = size
