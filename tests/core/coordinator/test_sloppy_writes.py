@@ -66,6 +66,19 @@ def test_a_fallback_receives_the_same_record_with_a_hint_for_the_owner() -> None
     )
 
 
+def test_the_pause_of_a_backup_does_not_make_the_owners_late() -> None:
+    node = NodeOfFive()
+    node.store.syncs.pause(limit_ms=1_000)
+    node.submit(put(1, node.name))
+
+    paused = [effect for _ in range(6) for effect in node.advance(50)]
+    node.store.syncs.now_ms = node.monotonic_ms
+    node.store.syncs.resume()
+    in_time, late = node.advance(90), node.advance(30)
+
+    assert (hint_targets(paused + in_time), len(hint_targets(late))) == ({}, 2)
+
+
 def test_two_owners_that_are_down_have_one_fallback_each() -> None:
     node = NodeOfFive(down=2)
 

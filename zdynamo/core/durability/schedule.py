@@ -51,6 +51,7 @@ class SyncSchedule:
         self.staged_mark = self.syncing_mark = self.durable_mark = 0
         self.is_running = False
         self.is_paused = False
+        self.resumed_at_ms = -NEVER  # When the last pause ended.
         self.is_behind = False  # At the last `update`, effects waited for a slow fsync.
         self.is_hung = False
         self.slow_ms = 0  # The duration of an fsync at the last `update` if the disk was slow, otherwise 0.
@@ -105,6 +106,7 @@ class SyncSchedule:
 
     def resume(self) -> None:
         """End any pause, and count the fsyncs that have finished during it."""
+        self.resumed_at_ms = self.now_ms
         self.is_paused = False
         self.finished = self.started - 1 if self.is_running else self.started
         self.unsynced = {key: number for key, number in self.unsynced.items() if number > self.finished}
