@@ -55,6 +55,16 @@ class ProposerForwards(Forwards):
             operation.candidates = []
         return super().on_response(node, forwarded, operation)
 
+    def on_timeout(self, operation: Forwarding) -> list[Effect]:
+        """Try the next owner, unless the awaited one is prompt and an overload explains the wait."""
+        assert isinstance(operation, ProposerForwarding)
+        now_ms = self._step.now_ms
+        until_ms = min(operation.deadline_at_ms, now_ms + self._congestion.overload_ms(now_ms))
+        if until_ms > now_ms and operation.waiting.intersection(self.prompt_peers(operation)):
+            self._pending.reschedule(operation, until_ms)
+            return []
+        return super().on_timeout(operation)
+
     def available_peers(self, owners: tuple[NodeId, ...]) -> list[NodeId]:
         """Return the other owners that are connected and not suspected, in order."""
         excluded = self._peer_timeouts.lost | self._placement.suspects | {self._placement.me}
