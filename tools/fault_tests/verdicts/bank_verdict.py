@@ -19,7 +19,7 @@ def judge_bank(lines: Sequence[Line]) -> Iterator[Violation]:
         if total := sum(access.value for access in read.observed if isinstance(access.value, int)):
             yield Violation("same-total", f"the balances add up to {total}: {read}", KEY)
     labels = [label for line in calls if line.is_final for label in line.call.words]
-    yield from (replace(each, key=KEY) for each in serializability.check((line.call for line in calls), labels))
+    yield from (replace(each, key=KEY) for each in serializability.check([line.call for line in calls], labels))
     for line in lines:
         if isinstance(line, UnfinishedTransactions) and line.count:
             yield Violation("transactions-finish", f"{line.count} intents and unfinished records remain", KEY)
