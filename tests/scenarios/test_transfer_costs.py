@@ -113,11 +113,15 @@ def test_a_node_estimates_the_remaining_time_of_a_transfer(kind, bucket):
     simulation.run_until(lambda: (transfer := reported()) and transfer.partitions <= 40)
     estimate, began_ms = reported(), simulation.time_ms
     status = send_request(simulation, "c", DescribeNode(request_id(), ""))
-    untimed = 16 if kind == "cleanup" else 0  # The last node speeds up when it no longer compares pages for its peers.
-    simulation.run_until(lambda: not (transfer := reported()) or transfer.partitions <= untimed)
+    # The last node of a cleanup speeds up when it no longer compares pages for its peers.
+    peers = [simulation.nodes[name].node.replica.partitions for name in "ab"]
+    while (transfer := reported()) and (kind != "cleanup" or any(each.left_over for p in peers for each in p.values())):
+        assert simulation.time_ms - began_ms < 60_000
+    untimed = transfer.partitions if transfer else 0
 
     (notice,) = (each.notice for each in status.transfers if each.kind == kind)
     assert notice in set(status.notices) - set(other_notices(status))
+    assert estimate.partitions - untimed >= 8
     estimated_ms = estimate.remaining_ms * (1 - untimed / estimate.partitions)
     assert estimated_ms == pytest.approx(simulation.time_ms - began_ms, rel=0.5)
 
