@@ -50,7 +50,9 @@ function resultOf(response) {
 
 /** Return an error of the API as a sentence. The form calls the parameter `ttl_ms` a duration, and does not show increment IDs. */
 function reasonOf(error) {
-  if (error.includes(" increment IDs, ")) return `${sentence(error)} The dashboard needs an ID to count once. "zdynamo counter" adds without one.`;
+  if (error.includes(" increment IDs, ")) {
+    return `${sentence(error)} The dashboard needs an ID to count once. "zdynamo counter" adds without one.`;
+  }
   return error.startsWith("ttl_ms is ") ? "The duration is invalid or too long: enter one such as 90s, 1h30m or 7d." : sentence(error);
 }
 
