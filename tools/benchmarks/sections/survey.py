@@ -11,7 +11,8 @@ from zdynamo.common.plurals import counted
 PUBLISHED_ROWS = (
     "hot.increment.lin:16", "lock.free:1", "lock.handover:500", "lock.contended:8", "watch.latency.lin:1",
     "watch.start.lin:1000", "range.lin:1000", "keys.deleted.lin:5000", "bulk.get.lin:5000", "bulk.put.lin:2000",
-    "redis.sismember:20000", "redis.zadd:20000", "redis.scan:1000",
+    "txn.put.lin:2", "txn.latency.lin:2", "txn.put.lin:100", "txn.get.lin:10", "txn.pay.lin:16", "txn.pay_rerun.lin:16",
+    "redis.sismember:20000", "redis.zadd:20000", "redis.scan:1000", "redis.pipeline:100", "redis.mset:100",
 )  # fmt: skip
 PEERS = {ETCD: "etcd", REDIS: "Redis"}
 METHOD = """The systems alternate in {rounds}. Figures are in milliseconds. *CPU* is the CPU time of the servers,
