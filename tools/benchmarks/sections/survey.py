@@ -20,7 +20,8 @@ gateways and clients, less the servers' idle use, and *wait* is elapsed time. A 
 other system's in the same round: above 1, zdynamo is slower."""
 SETUP = """zdynamo uses linearizable buckets, and `Client` or its Redis gateway. etcd's leader is called through gRPC's
 plain Python stubs, with transactions of 128 operations for batches, its lock service for locks, and a compare-and-set
-loop for increments. Redis has `appendfsync always` and two replicas, but is not asked to wait for them. Neither zdynamo
+loop for increments and payments, which zdynamo's nodes compute unless the row names `run_transaction`.
+Redis has `appendfsync always` and two replicas, but is not asked to wait for them. Neither zdynamo
 nor etcd reclaims deleted keys during the run."""
 
 
