@@ -1,13 +1,15 @@
 """The page about the path of a request matches a trace of its script, which runs real nodes and threads."""
 
 import inspect
+import io
+import itertools
 import pkgutil
 import re
 import runpy
 import sys
 import threading
-from collections import defaultdict
-from contextlib import contextmanager
+from collections import Counter, defaultdict
+from contextlib import contextmanager, redirect_stdout
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
@@ -30,10 +32,10 @@ DOCS = Path(__file__).parents[2] / "docs"
 PAGE = (DOCS / "learn" / "request-path.md").read_text()
 FUNCTION_LINK = re.compile(r"\[`([\w.]+)`\]\(\.\./\.\./(zdynamo/[\w/]+)\.py\)")
 THREAD_NAMES = {"MainThread": "main", "zdynamo-client": "client"}
-MESSAGE_FIELDS = ("requests", "message", "messages", "answer", "effects", "frames")
+MESSAGE_FIELDS = ("requests", "message", "messages", "answer", "effects", "frames", "step")
 SOCKET_CALLS = {zmq.Socket.send.__code__: "self", frames_of.__code__: "source"}  # With the name of the argument.
 READERS = (Processor._read_requests.__code__, Processor._read_frames.__code__)
-RUNS_MAX = 5
+TABLES = {"A put": 0, "A quorum get": 1, "A linearizable put": 3, "A transaction": 4}  # With their calls in the script.
 
 
 @dataclass
@@ -54,14 +56,17 @@ class Step:
 class Trace:
     """Records the calls of the functions that the page links, on all threads, in the order in which they begin.
 
-    A call that reads a socket counts from its end, because a message may arrive after it has begun.
+    A call that reads a socket counts from its end, because a message may arrive after it has begun. A coroutine counts
+    until it first waits.
     """
 
     def __init__(self):
         self.steps = []
+        self.output = ""
         self._watched = {function.__code__ for function in (*functions_in(PAGE), operations.delete)}
         self._open = defaultdict(list)  # The unfinished steps of each thread.
         self._pumps = {}  # By node.
+        self._coroutines = set()  # The frames of those that have begun.
 
     def on_event(self, frame, event, result):
         if event == "call" and frame.f_code in SOCKET_CALLS:
@@ -72,22 +77,21 @@ class Trace:
         elif event == "return" and frame.f_code in self._watched:
             self._on_return(frame, result)
 
-    def of_request(self, name):
-        """Return the steps from the script's call of this name to its next call."""
+    def of_request(self, number):
+        """Return the steps from the script's call with this index to its next call."""
         starts = [index for index, step in enumerate(self.steps) if step.thread == "main"]
-        for start, end in zip(starts, [*starts[1:], None], strict=False):
-            if self.steps[start].function == name:
-                return self.steps[start:end]
-        return []
+        return self.steps[starts[number] : [*starts, None][number + 1]]
 
     def _on_call(self, frame):
-        step = Step(thread_name(frame), frame.f_code.co_qualname)
+        step = Step(thread_name(), frame.f_code.co_qualname)
         self._open[threading.get_ident()].append(step)
         if frame.f_code is pump.__code__:
             step.sockets = {socket_name(frame.f_locals[name]) for name in ("source", "channel")}
             self._pumps[step.node] = step
-        elif frame.f_code not in READERS:
+        elif frame.f_code not in READERS and frame not in self._coroutines:
             self.steps.append(step)
+        if frame.f_code.co_flags & (inspect.CO_GENERATOR | inspect.CO_COROUTINE):
+            self._coroutines.add(frame)
 
     def _on_return(self, frame, result):
         step = self._open[threading.get_ident()].pop()
@@ -103,10 +107,8 @@ class Trace:
             self.steps.append(step)
 
 
-def thread_name(frame):
+def thread_name():
     name = threading.current_thread().name
-    if name == "fsync":  # Only its store identifies the node.
-        return f"{frame.f_locals['self']._folder.parent.name}/fsync"
     return THREAD_NAMES.get(name, name)
 
 
@@ -144,9 +146,10 @@ def rows_of(heading):
 
 
 def steps_of(heading):
+    """Return the rows of a table of steps, which may omit the column of sockets."""
     return [
-        Step(thread, FUNCTION_LINK.fullmatch(link)[1], words_in(messages), words_in(sockets))
-        for _, thread, link, messages, sockets, _ in rows_of(heading)
+        Step(thread, FUNCTION_LINK.fullmatch(link)[1], words_in(messages), words_in("".join(sockets)))
+        for _, thread, link, messages, *sockets, _ in rows_of(heading)
     ]
 
 
@@ -154,12 +157,23 @@ def words_in(cell):
     return set(re.findall(r"\w+", cell))
 
 
-def unmatched(expected, traced, replica):
-    """Return the expected steps from the first one that the trace lacks, if the page's `b` is the node `replica`."""
+def readings_of(expected):
+    """Yield the steps with each choice of the page's `b`, because either replica can be first in a round trip."""
+    runs = [list(run) for _, run in itertools.groupby(expected, key=lambda step: step.node == "b")]
+    for replicas in itertools.product(*("bc" if run[0].node == "b" else "b" for run in runs)):
+        yield [
+            replace(step, thread=step.thread.replace("b/", f"{replica}/"))
+            for run, replica in zip(runs, replicas, strict=True)
+            for step in run
+        ]
+
+
+def unmatched(expected, traced):
+    """Return the expected steps from the first one that the trace lacks."""
     vocabulary = {name for step in expected for name in step.messages}  # A turn may also handle pings and gossip.
     remaining = iter(traced)
     for index, row in enumerate(expected):
-        wanted = row.thread.replace("b/", f"{replica}/"), row.function, row.messages
+        wanted = row.thread, row.function, row.messages
         if not any(
             (step.thread, step.function, step.messages & vocabulary) == wanted and row.sockets <= step.sockets
             for step in remaining
@@ -182,43 +196,76 @@ def tracing():
 
 @pytest.fixture(scope="module")
 def trace():
-    """Trace the script. If a slow fsync makes `a` forward the put, the run is not the one that the page describes."""
     script = runpy.run_path(str(DOCS / "examples" / "one_request.py"))
-    for _ in range(RUNS_MAX):
-        with tracing() as trace:
-            script["main"]()
-        if not any("Forward" in step.messages for step in trace.of_request("put")):
-            return trace
-    pytest.fail(f"node a forwarded the put in all {RUNS_MAX} runs")
+    with redirect_stdout(io.StringIO()) as output, tracing() as trace:
+        script["main"]()
+    trace.output = output.getvalue()
+    return trace
 
 
-@pytest.mark.parametrize(("heading", "request_name"), [("A put", "put"), ("A quorum get", "get")])
-def test_a_request_takes_the_steps_of_its_table(trace, heading, request_name):
-    expected, traced = steps_of(heading), trace.of_request(request_name)
+def test_the_script_prints_what_the_page_shows(trace):
+    assert f"$ python docs/examples/one_request.py\n{trace.output}```" in PAGE
 
-    missing = min((unmatched(expected, traced, replica) for replica in "bc"), key=len)
+
+def test_node_a_coordinates_every_request(trace):
+    routed = [step for step in trace.steps if step.function == "Dispatcher.route"]
+
+    assert [step.function for step in trace.steps if step.thread == "main"] == [
+        "put",
+        "get",
+        "delete",
+        "put",
+        "transact",
+    ]
+    assert {step.thread for step in routed} == {"a/process"}
+    assert len(routed) == 4 + 6  # The requests on one key, and the steps of the transaction.
+    assert not any("Forward" in step.messages for step in trace.steps)
+
+
+def test_each_fsync_thread_has_the_name_of_its_node(trace):
+    requests = trace.steps[trace.steps.index(trace.of_request(0)[0]) :]
+
+    threads = {step.thread for step in requests if step.function == "RocksStore._fsync"}
+
+    assert threads == {"a/fsync", "b/fsync", "c/fsync"}
+
+
+@pytest.mark.parametrize("heading", TABLES)
+def test_a_request_takes_the_steps_of_its_table(trace, heading):
+    expected, traced = steps_of(heading), trace.of_request(TABLES[heading])
+
+    missing = min((unmatched(reading, traced) for reading in readings_of(expected)), key=len)
 
     assert [row[0] for row in rows_of(heading)] == [str(number + 1) for number in range(len(expected))]
     assert expected[0].thread == "main"
     assert missing[:1] == [], f"step {len(expected) - len(missing) + 1} is not in the trace, or not in this order"
 
 
-def test_the_tables_name_every_message_that_carries_the_key(trace):
-    named = {name for step in steps_of("A put") + steps_of("A quorum get") for name in step.messages}
-    traced = {name for step in trace.of_request("put") + trace.of_request("get") for name in step.keyed_messages}
+def test_each_step_of_the_transaction_is_a_linearizable_write_and_only_a_new_partition_needs_a_term(trace):
+    calls = Counter(step.function for step in trace.of_request(TABLES["A transaction"]))
 
-    assert {"Put", "Get"} <= traced <= named
+    assert [calls[f"StepExecutor._{step}"] for step in ("hold", "decide", "release", "finish")] == [2, 1, 2, 1]
+    assert calls["LinearizableRequests.begin"] == calls["Proposer.execute"] == 6
+    assert calls["Proposer._prepare"] == 1  # For `order`. The record is in the partition of `stock`.
+
+
+@pytest.mark.parametrize("heading", ["A put", "A quorum get", "A linearizable put"])
+def test_the_tables_name_every_message_that_carries_the_key(trace, heading):
+    named = {name for step in steps_of(heading) for name in step.messages}
+    traced = {name for step in trace.of_request(TABLES[heading]) for name in step.keyed_messages}
+
+    assert steps_of(heading)[0].messages <= traced <= named
 
 
 def test_the_put_passes_through_the_listed_handlers(trace):
     linked = {function.__qualname__ for function in functions_in(section("A put"))}
 
-    assert linked - {step.function for step in trace.of_request("put")} == set()
+    assert linked - {step.function for step in trace.of_request(0)} == set()
 
 
 def test_the_script_reaches_each_breakpoint_only_for_its_requests(trace):
     breakpoints = {function.__qualname__ for function in functions_in(section("Breakpoints"))}
-    before_put = trace.steps[: trace.steps.index(trace.of_request("put")[0])]
+    before_put = trace.steps[: trace.steps.index(trace.of_request(0)[0])]
 
     assert breakpoints
     assert breakpoints - {step.function for step in trace.steps} == set()
