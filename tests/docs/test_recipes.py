@@ -96,6 +96,19 @@ def test_a_late_retry_has_the_first_result_even_after_a_delivery(db):
     assert [db.get(item, bucket="stock").value for item in ("milk", "tea")] == [1, 5]
 
 
+@pytest.mark.parametrize("fate", ["applied", "never", "late"])
+def test_a_purchase_that_is_repeated_after_a_lost_response_takes_its_items_once(db, zdynamo_simulation, fate):
+    inventory = Inventory(db)
+    inventory.restock("delivery", {"tea": 5})
+    zdynamo_simulation.lose_response(fate=fate)
+
+    with pytest.raises(OutcomeUnknown):
+        inventory.buy("a", {"tea": 1})
+    inventory.buy("a", {"tea": 1})
+
+    assert inventory.count("tea") == 4
+
+
 def test_an_order_id_is_refused_for_other_items(db):
     inventory = Inventory(db)
     db.put("tea", "5", bucket="stock")  # As `zdynamo put` stores it.

@@ -14,7 +14,8 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md")), *sorted(ROOT.glob("docs/guide/*.md"))]
-SEPARATE_EXAMPLES = {"applications", "redis", "testing"}  # On these pages, each block is a module of its own.
+PAGES.append(ROOT / "docs" / "reference" / "python-client.md")
+SEPARATE_EXAMPLES = {"applications", "redis", "simulation", "testing"}  # Each of their blocks is a separate module.
 EXAMPLES = ROOT / "docs" / "examples"  # `make lint` omits these, because the lab also has a module named shop.
 RECIPES = ("migration", "outbox", "purchases", "rate_limit", "shop", "transfers", "unique_key")
 PROGRAMS = [EXAMPLES / f"{name}.py" for name in RECIPES]

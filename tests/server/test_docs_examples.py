@@ -30,6 +30,8 @@ CLIENT = re.compile(r'(Async)?Client\("127\.0\.0\.1:7400"[^)]*\)')
         "docs/guide/watch.md",
         "docs/guide/types.md",
         "docs/guide/linearizable.md",
+        "docs/guide/locks.md",
+        "docs/reference/python-client.md",
         "zdynamo/simulation/README.md",
     ],
 )

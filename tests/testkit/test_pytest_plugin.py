@@ -1,4 +1,4 @@
-"""The pytest plugin: markers, seeds, failure reports and the examples in docs/guide/testing.md."""
+"""The pytest plugin: markers, seeds, failure reports and the examples in docs/guide/testing.md and simulation.md."""
 
 import re
 import shlex
@@ -205,8 +205,9 @@ def test_a_failure_shows_the_node_logs(pytester: pytest.Pytester) -> None:
 
 @pytest.mark.slow
 def test_the_examples_of_the_docs_pass(pytester: pytest.Pytester) -> None:
-    files = dict(FILE.findall(PAGE.read_text()))
-    assert PAGE.read_text().count("```python") == len(files)
+    pages = PAGE.read_text() + PAGE.with_name("simulation.md").read_text()
+    files = dict(FILE.findall(pages))
+    assert pages.count("```python") == len(files)
     del files["test_django"], files["test_tickets"]  # Other tests run them.
     pytester.makepyfile(**files)
     tests = sum(text.count("def test_") for text in files.values())
@@ -263,8 +264,7 @@ def test_each_test_has_empty_caches(client, repetition):
 @pytest.mark.slow
 def test_the_fastapi_example_fails_only_for_the_naive_checkout(pytester: pytest.Pytester) -> None:
     files = dict(FILE.findall(PAGE.read_text()))
-    purchases = (PAGE.parent.parent / "examples" / "purchases.py").read_text()
-    pytester.makepyfile(tickets=files["tickets"], test_tickets=files["test_tickets"], purchases=purchases)
+    pytester.makepyfile(tickets=files["tickets"], test_tickets=files["test_tickets"])
 
     result = pytester.runpytest_subprocess("--runxfail")
 
