@@ -12,21 +12,29 @@ import typer
 from zdynamo.cli.main import SECTIONS, app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
+GUIDE = PAGE.parents[1] / "guide" / "cli.md"
 COMMON_MIN = 3  # An option that is identical in this many commands is described once.
-BORROWED_MIN = 4  # A command links to an earlier one that describes this many of its options.
+BORROWED_WORDS_MIN = 12  # A command links to an earlier one if that saves this many words of descriptions.
 USUAL = ("`--node`", "`--timeout-ms`", "`--json`")  # A command that accepts all of these does not name them.
 EXAMPLE = "Example: "
 ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
 MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|\*")
+FLAG = re.compile(r"--[a-z][a-z-]*")
 DEFAULT = re.compile(r" +\[(default: \w+)\]$")
 RANGE = re.compile(r"(-?\d+)<=x<=(\d+)")
+NOTES = re.compile(r" +\[([^][]*)\]$")  # As in "[default: 1; x>=1]".
+# `CONVENTIONS` states these once.
+USUAL_RANGES = {"x>=0", "0<=x<=65535", f"0<=x<={2**63 - 1}", f"{-(2**63)}<=x<={2**63 - 1}"}
 
 HEAD = """\
 # Commands
 
-This page is generated from `zdynamo COMMAND --help`. The [guide](../guide/cli.md) has an example for each everyday
-task, and [Command output](cli-output.md) lists the exit codes and JSON fields.
-`zdynamo --version` prints the release."""
+This page is generated from `zdynamo COMMAND --help`. [Command output](cli-output.md) lists the exit codes and JSON
+fields. `zdynamo --version` prints the release."""
+
+CONVENTIONS = """\
+A usage line omits the options, and has optional arguments in brackets. Ports are from 0 to 65535, amounts and versions
+are 64-bit integers, and only amounts can be negative."""
 
 Option = tuple[str, str]  # The spelling of an option or argument, and its help text.
 
@@ -43,18 +51,13 @@ def markdown() -> str:
     common = [option for option, count in uses.items() if count >= COMMON_MIN]
     assert len(set(map(short_name, common))) == len(common), "two common options have the same name"
 
-    blocks = [HEAD, index(), "## Common options", common_introduction(commands, common), table(common)]
+    blocks = [HEAD, CONVENTIONS, "## Common options", common_introduction(commands, common), table(common)]
     tables: dict[str, list[Option]] = {}
     for title, section in sections.items():
         blocks.append(f"## {title}")
         for name, command in section.items():
             blocks += command_blocks(name, command, common, tables)
     return "\n\n".join(blocks) + "\n"
-
-
-def index() -> str:
-    links = {title: ", ".join(f"[`{name}`](#{name})" for name in names) for title, names in SECTIONS.items()}
-    return "\n".join(["| Purpose | Commands |", "|---|---|", *(f"| {title} | {links[title]} |" for title in links)])
 
 
 def common_introduction(commands: dict[str, Any], common: list[Option]) -> str:
@@ -80,7 +83,22 @@ def with_subcommands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
 
 def options(command: Any) -> list[Option]:
     context = typer.Context(command)
-    return [record for parameter in command.params if (record := parameter.get_help_record(context))]
+    records = (record for parameter in command.params if (record := parameter.get_help_record(context)))
+    return [(spelling, without_usual_notes(spelling, text)) for spelling, text in records]
+
+
+def without_usual_notes(spelling: str, text: str) -> str:
+    """Remove the notes of a help text that the usage line or `CONVENTIONS` already states."""
+    notes = NOTES.search(text)
+    if not notes:
+        return text
+    usual = USUAL_RANGES if is_flag(spelling) else USUAL_RANGES | {"required"}
+    kept = "; ".join(note for note in notes[1].split("; ") if note not in usual)
+    return text[: notes.start()] + (f"  [{kept}]" if kept else "")
+
+
+def is_flag(spelling: str) -> bool:
+    return spelling.startswith("-")
 
 
 def command_blocks(name: str, command: Any, common: list[Option], tables: dict[str, list[Option]]) -> Iterator[str]:
@@ -88,16 +106,17 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
 
     `tables` has the options that each earlier command describes, and receives those of this one.
     """
-    usage = " ".join(command.collect_usage_pieces(typer.Context(command)))
+    usage = " ".join(piece for piece in command.collect_usage_pieces(typer.Context(command)) if piece != "[OPTIONS]")
     paragraphs = [" ".join(paragraph.split()) for paragraph in command.help.split("\n\n")]
     yield f"### {name}"
-    if usage != "[OPTIONS]":  # That usage would only repeat the heading.
+    is_group = hasattr(command, "commands")  # Its subcommands follow, with their usage and examples.
+    if usage and not is_group:
         yield f"```\nzdynamo {name} {re.sub('[{}]', '', usage)}\n```"
     yield from (prose(paragraph) for paragraph in paragraphs if not paragraph.startswith(EXAMPLE))
     own = [option for option in options(command) if not common_name(option, common)]
     lender = max(tables, key=lambda earlier: len(set(own) & set(tables[earlier])), default="")
     borrowed = [option for option in own if option in tables.get(lender, [])]
-    if len(borrowed) < BORROWED_MIN:
+    if sum(len(text.split()) for _, text in borrowed) < BORROWED_WORDS_MIN:
         borrowed = []
     tables[name] = [option for option in own if option not in borrowed]
     if tables[name]:
@@ -106,10 +125,24 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
         names = ", ".join(f"`{spelling}`" for spelling, _ in borrowed)
         yield f"Options as for [`{lender}`](#{lender.replace(' ', '-')}): {names}."
     implied = USUAL if has_usual_options(command, common) else ()
-    names_of_common = (common_name(option, common) for option in options(command))
+    names_of_common = (common_name(option, common) for option in options(command) if is_flag(option[0]))
     if shared := [listed for listed in names_of_common if listed and listed not in implied]:
         yield f"[Common options](#common-options): {', '.join(shared)}."
-    if examples := [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]:
+    examples = [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]
+    if not is_group and examples != [f"zdynamo {name}"]:
+        yield from example_blocks(name, examples)
+
+
+def example_blocks(name: str, examples: list[str]) -> Iterator[str]:
+    """Yield a link to the guide's examples of a command, and the examples whose options the guide does not show."""
+    runs = re.compile(rf"^\$ zdynamo {name} .*", re.MULTILINE)
+    guide = GUIDE.read_text(encoding="utf-8")
+    if section := next(filter(runs.search, guide.split("\n## ")), ""):
+        anchor = re.sub(r"[^\w -]", "", section.partition("\n")[0]).lower().replace(" ", "-")
+        yield f"See the [guide](../guide/cli.md#{anchor})."
+        shown = {"--bucket", "--json", *FLAG.findall(" ".join(runs.findall(guide)))}
+        examples = [example for example in examples if not shown.issuperset(FLAG.findall(example))]
+    if examples:
         yield "```sh\n" + ALTERNATIVE.sub(r"\n# \1:\n", "\n".join(examples)) + "\n```"
 
 

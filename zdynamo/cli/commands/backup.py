@@ -98,8 +98,8 @@ def backup(
     """Back up the whole cluster while it serves requests.
 
     The backup contains every write that was acknowledged with its bucket's W before one moment, for which it delays
-    writes briefly. It reuses the files of the previous backup, and is verified and synced to disk before --keep deletes
-    older ones. An interrupted backup resumes next time.
+    writes briefly. It is verified and synced to disk before --keep deletes older ones. An interrupted backup resumes
+    next time.
 
     Example: zdynamo backup /backups --keep 7
     """

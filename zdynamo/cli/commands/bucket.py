@@ -127,7 +127,7 @@ def create(
 ) -> None:
     """Create a bucket on all nodes.
 
-    A linearizable bucket supports compare-and-set, atomic increments and locks. Its only setting is --expiry. With
+    A linearizable bucket supports compare-and-set, transactions and locks. Its only setting is --expiry. With
     --conflict counter, set or map, a bucket stores that type. A bucket of any type can be --grouped, which zdynamo
     range requires. These three choices cannot be changed later. Each requires that all members are up and that no key
     is stored under the bucket's name.

@@ -17,10 +17,10 @@ from zdynamo.cli.console import NOT_FOUND, WrongUsage, note, progress_bar
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
+    BucketOption,
     FullSpeed,
     NodesOption,
     TimeoutOption,
-    bucket_option,
     check_addresses,
     default_bucket,
 )
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 def dump(
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, bucket_option("The bucket to export.")] = DEFAULT_BUCKET,
+    bucket: BucketOption = DEFAULT_BUCKET,
     prefix: Annotated[str, Option("--prefix", metavar="P", help="Export only keys with this prefix.")] = "",
     after: Annotated[
         str, Option("--after", metavar="CURSOR", help="Resume an earlier dump of the same bucket and prefix.")
@@ -50,9 +50,9 @@ def dump(
 ) -> None:
     """Export a bucket, or the whole cluster, as JSON Lines.
 
-    Prints the bucket's settings, if it has any, and each key with its siblings, types and expiry times, in the format
-    that `zdynamo load` reads. If the output is a file, other users lose their access to it, or else the dump is
-    refused. The exit code is 3 if the bucket has neither keys nor settings. --all needs read access to all buckets.
+    Prints the bucket's settings and keys in the format that `zdynamo load` reads. If the output is a file, other users
+    lose their access to it, or else the dump is refused. The exit code is 3 if the bucket has neither keys nor
+    settings. --all needs read access to all buckets.
 
     Keys are read at different times, so a dump is not a point-in-time snapshot. With -r 1, one surviving owner per
     partition suffices. Linearizable buckets always use a majority, so --all applies -r only to the others.

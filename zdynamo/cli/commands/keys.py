@@ -15,10 +15,10 @@ from zdynamo.cli.console import NOT_FOUND, note
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
+    BucketOption,
     JsonOption,
     NodesOption,
     TimeoutOption,
-    bucket_option,
     connect,
 )
 from zdynamo.common.plurals import counted
@@ -32,7 +32,7 @@ HASH = re.compile(r"[0-9a-fA-F]{16}")
 
 def keys(
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, bucket_option("The bucket to list.")] = DEFAULT_BUCKET,
+    bucket: BucketOption = DEFAULT_BUCKET,
     prefix: Annotated[str, typer.Option("--prefix", metavar="P", help="List only keys with this prefix.")] = "",
     after: Annotated[
         str, typer.Option("--after", metavar="CURSOR", help="Resume a listing of the same bucket and prefix.")
@@ -53,8 +53,7 @@ def keys(
 
     Prints one key per line, sorted within each partition. Keys that have newlines are printed in the --json format.
 
-    With --json, each key is a JSON object on its own line. The last line contains the cursor for --after, which is null
-    if the listing is complete.
+    With --json, the last line contains the cursor for --after, which is null if the listing is complete.
 
     Example: zdynamo keys --prefix forecast/ --limit 100
 

@@ -154,15 +154,13 @@ def get(
 ) -> None:
     """Print the value of a key.
 
-    Prints the raw value, or with --json the value, its context and, in a linearizable bucket, its version. Siblings
-    (values of concurrent writes) are numbered, and the exit code is 1. To accept siblings, or if values may have
-    newlines, use --json, which lists them under "siblings". To resolve siblings, run zdynamo put KEY VALUE --context C
-    with the context from --json.
+    Siblings (values of concurrent writes) are numbered, and the exit code is 1. To accept siblings, or if values may
+    have newlines, use --json. To resolve siblings, pass the context from --json to put --context.
 
     The exit code is 3 if R replicas agree that there is no value. The context then includes any earlier delete.
 
     If KEY is -, keys are read from standard input, one per line or in the format of `keys --json`. Each result is
-    printed as one JSON line. Without --json, a key with siblings makes the exit code 1.
+    printed as one JSON line.
 
     Example: zdynamo get greeting
 
@@ -218,7 +216,7 @@ def delete(
     """Delete one or more keys.
 
     Without --context, deletes the versions that R replicas currently store. Deleting a missing key succeeds; --json
-    reports whether the key existed. If KEY is -, keys are read from standard input, as for `get`.
+    reports whether the key existed.
 
     If the condition of --if-version fails, nothing is deleted and the exit code is 1. In a linearizable bucket,
     --context is a condition too.

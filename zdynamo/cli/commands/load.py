@@ -84,12 +84,10 @@ def load(
 
     A minimal line is {"key": ..., "value": ...}, and may also have "bucket" and "ttl_ms". Expired lines are skipped.
 
-    A key that already has another value, even from an earlier line, is kept and reported, and the exit code is 1. With
-    --overwrite, it is replaced. A key that already has the same value is no failure, so a load can be repeated.
-
-    A line that fails is reported with its number, loading continues, and the exit code is 1. With --json, the outcome
-    of every line is printed. Loading stops if the first 20 lines are all invalid, or if a bucket has the wrong type or
-    cannot be created. If the input is empty or a dump ends early, the exit code is 1.
+    A line that fails, or whose key already has another value, is reported with its number, and loading continues. The
+    exit code is then 1, as it is if the input is empty or a dump ends early. A key that has the same value is no
+    failure, so a load can be repeated. Loading stops if the first 20 lines are all invalid, or if a bucket has the
+    wrong type or cannot be created.
 
     A dump creates the missing buckets with their settings. For other input, create a linearizable, grouped, counter,
     set or map bucket first. In a linearizable bucket, keys get new versions and a line with siblings fails. A counter,

@@ -8,14 +8,14 @@ import typer
 
 from zdynamo.cli.commands.kv import Exact, R
 from zdynamo.cli.console import FAILED
-from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, NodesOption, TimeoutOption, bucket_option, connect
+from zdynamo.cli.options import DEFAULT_NODES, DEFAULT_TIMEOUT_MS, BucketOption, NodesOption, TimeoutOption, connect
 from zdynamo.protocol.keyspace import DEFAULT_BUCKET
 
 
 def range(
     prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="A group with its slash, or a longer prefix.")],
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, bucket_option("A grouped bucket.")] = DEFAULT_BUCKET,
+    bucket: BucketOption = DEFAULT_BUCKET,
     start: Annotated[str, typer.Option("--start", metavar="KEY", help="The lowest key to include.")] = "",
     end: Annotated[str, typer.Option("--end", metavar="KEY", help="Include only lower keys.")] = "",
     after: Annotated[str, typer.Option("--after", metavar="KEY", help="Continue after this key.")] = "",

@@ -55,8 +55,7 @@ def redis_import(
     supplies it. Each key that cannot be copied is named, the import continues, and the exit code is 1.
 
     Begin with --check, which needs no cluster. If the application is running, use --follow: wait until the import has
-    caught up, stop the application, and press Ctrl-C. The import then copies the remaining changes and exits with 0.
-    Without --follow, the import ends once the bucket matches the source, and fails if the source keeps changing.
+    caught up, stop the application, and press Ctrl-C to finish the copy.
 
     Example: zdynamo import redis://cache.example.com:6379/0 --follow
     """

@@ -20,10 +20,10 @@ from zdynamo.cli.console import CONTROL_CHARACTERS, NOT_FOUND, discard_output, n
 from zdynamo.cli.options import (
     DEFAULT_NODES,
     DEFAULT_TIMEOUT_MS,
+    BucketOption,
     JsonOption,
     NodesOption,
     TimeoutOption,
-    bucket_option,
     connect,
     parse_option,
     path_parser,
@@ -50,7 +50,7 @@ def watch(
         str | None, typer.Option("--prefix", metavar="P", help="Watch all keys with this prefix, which may be empty.")
     ] = None,
     nodes: NodesOption = DEFAULT_NODES,
-    bucket: Annotated[str, bucket_option("The bucket to watch.")] = DEFAULT_BUCKET,
+    bucket: BucketOption = DEFAULT_BUCKET,
     state_path: Annotated[
         Path | None,
         typer.Option(
