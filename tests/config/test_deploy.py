@@ -299,6 +299,13 @@ def test_the_backup_job_writes_to_its_volume() -> None:
     assert [str(parsed.params["folder"])] == [volume["mountPath"] for volume in container["volumeMounts"]]
 
 
+def test_the_backup_unit_reads_its_settings_from_the_file_that_existing_installations_have():
+    service = read_unit((DEPLOY / "zdynamo-backup.service").read_text())["Service"]
+
+    assert service["EnvironmentFile"] == "/etc/zdynamo/backup.env"
+    assert f"Create {service['EnvironmentFile']} " in (DEPLOY / "zdynamo-backup.timer").read_text()
+
+
 def test_a_backup_that_hangs_is_stopped_before_the_next_night():
     service = read_unit((DEPLOY / "zdynamo-backup.service").read_text())["Service"]
     _, job = yaml.safe_load_all((DEPLOY / "kubernetes" / "backup.yaml").read_text())

@@ -108,7 +108,7 @@ def back_up(cluster: GuestCluster) -> None:
     """The backup unit fails while its volume is missing, and then succeeds. `restore` checks the result."""
     guest = cluster.guests[0]
     guest.run(f"""
-        printf 'ZDYNAMO_NODES=db1:7400,db2:7400\\nZDYNAMO_TOKEN={cluster.token}\\n' > /etc/zdynamo/cli/backup.env
+        printf 'ZDYNAMO_NODES=db1:7400,db2:7400\\nZDYNAMO_TOKEN={cluster.token}\\n' > /etc/zdynamo/backup.env
         install -m 0644 configs/deploy/zdynamo-backup.service /etc/systemd/system/
         echo 'LABEL=backups {BACKUPS} ext4 nofail,x-systemd.device-timeout=3' >> /etc/fstab
         mkdir -p {BACKUPS}
