@@ -50,7 +50,7 @@ def test_script_commands_check_their_arguments_and_share_only_loaded_scripts():
         (("EVAL", "return 1", 1, "k"), "1"),
         (("EVAL", source, 2, "k"), "-ERR Number of keys can't be greater"),
         (("EVAL", source, -1), "-ERR Number of keys can't be negative"),
-        (("EVAL", source, 1, ""), "-ERR the key is empty"),
+        (("EVAL", source, 1, ""), "[[''], []]"),
         (("EVAL", "return 2".ljust(SOURCE_BYTES_MAX), 0), "2"),
         (("EVAL", "return 2".ljust(SOURCE_BYTES_MAX + 1), 0), "-ERR the script has 65537 bytes"),
         (("SCRIPT", "LOAD", "x y"), "-ERR Error compiling script"),

@@ -13,7 +13,7 @@ from zdynamo.gateways.redis.commands import Entry
 from zdynamo.gateways.redis.replies import CommandError, Error, SetReply, Status, Verbatim
 from zdynamo.gateways.redis.scripting.conversion import REPLY_DEPTH_MAX, REPLY_ELEMENTS_MAX, REPLY_TOO_LARGE
 from zdynamo.gateways.redis.scripting.messages import Call, Restriction, decode_reply, encode_reply
-from zdynamo.gateways.redis.scripting.sandbox import MEMORY_BYTES_MAX, OUT_OF_MEMORY, UNDECLARED_KEY, run_script
+from zdynamo.gateways.redis.scripting.sandbox import MEMORY_BYTES_MAX, OUT_OF_MEMORY, run_script
 from zdynamo.gateways.redis.scripting.source import parse_script
 
 BEFORE = Entry(b"before")
@@ -26,7 +26,7 @@ ALLOWED = """ARGV KEYS _G _VERSION assert cjson error getmetatable ipairs math n
 
 def execute(source, *values, state=BEFORE, keys=(b"key",)):
     call = Call(parse_script(source.encode()), keys, values, time_us=NOW_MS * 1000 + 7)
-    states, result, restrictions = run_script(call, dict.fromkeys(keys, state), NOW_MS)
+    states, result, restrictions, _ = run_script(call, dict.fromkeys(keys, state), NOW_MS)
     return states.get(b"key", state), result, restrictions
 
 
@@ -74,7 +74,7 @@ def test_no_python_object_is_reachable_from_the_globals_or_from_an_error():
 def test_a_script_can_neither_create_nor_be_bytecode():
     bytecode = LuaRuntime(encoding=None).eval("string.dump(function() return 1 end)")
 
-    _, refused, _ = run_script(Call(parse_script(bytecode)), {}, NOW_MS)
+    _, refused, *_ = run_script(Call(parse_script(bytecode)), {}, NOW_MS)
 
     assert refused.text.startswith(b"ERR Error compiling script")
     assert reply("return ('').dump(function() end)").text.startswith(b"ERR the script wrote nothing")
@@ -112,15 +112,9 @@ def test_expiry_uses_the_time_of_the_batch_and_time_that_of_the_call():
 @pytest.mark.parametrize(
     ("source", "error"),
     [
-        ("redis.call('GET', 'other')", UNDECLARED_KEY),
         ("redis.call('GET', '')", "ERR the key is empty"),
-        ("redis.call('DEL', KEYS[1], 'other')", UNDECLARED_KEY),
-        ("KEYS[1] = 'other' redis.call('GET', KEYS[1])", UNDECLARED_KEY),
-        ("redis.pcall('GET', 'other') return 1", UNDECLARED_KEY),
-        ("pcall(redis.call, 'MSET', KEYS[1], 1, 'other', 2) return 1", UNDECLARED_KEY),
         ("pcall(redis.call, 'keys', '*') return 1", "ERR the script wrote nothing, because KEYS uses all keys"),
         ("redis.call('XLEN', KEYS[1])", "ERR Unknown Redis command called from script: xlen"),
-        ("redis.call('RENAME', KEYS[1], 'other')", UNDECLARED_KEY),
         ("cjson.encode_sparse_array(true)", "ERR the script wrote nothing, because cjson.encode_sparse_array is not"),
         ("redis.call('SELECT', 1)", "ERR This Redis command is not allowed from script"),
         ("return struct.pack('b', 1)", "ERR the script wrote nothing, because struct is not supported"),
@@ -163,8 +157,21 @@ def test_garbage_does_not_exhaust_the_memory_limit():
     assert reply("local s = ARGV[1] for i = 1, 12 do s = s .. 'x' end return #s", bytes(4 * 2**20)) == 4 * 2**20 + 12
 
 
-def test_a_script_without_keys_can_use_no_key():
-    assert run("return redis.call('GET', 'key')", keys=())[1] == Error(UNDECLARED_KEY.encode())
+@pytest.mark.parametrize(
+    "source",
+    [
+        "redis.call('GET', 'other')",
+        "redis.call('DEL', KEYS[1], 'other')",
+        "KEYS[1] = 'other' redis.call('GET', KEYS[1])",
+        "redis.pcall('GET', 'other') return 1",
+        "pcall(redis.call, 'MSET', KEYS[1], 1, 'other', 2) return 1",
+        "redis.call('RENAME', KEYS[1], 'other')",
+        "return #redis.call('GET', 'other')",
+        "while redis.call('LPOP', 'other') ~= 'last' do end",
+    ],
+)
+def test_a_run_reports_the_key_whose_state_it_lacks(source):
+    assert run_script(Call(parse_script(source.encode()), (b"key",)), {b"key": BEFORE}, NOW_MS)[3] == [b"other"]
 
 
 def test_a_script_can_test_for_an_unsupported_command():
@@ -211,7 +218,7 @@ def test_scripts_give_the_replies_that_redis_has_given():
         except CommandError as error:
             return f"--> {notation_of(error.reply)}"
         call = Call(script, (b"key",), (b"7", b"\xff\0"), time_us=NOW_MS * 1000)
-        _, result, _ = run_script(call, {b"key": None}, NOW_MS)
+        _, result, *_ = run_script(call, {b"key": None}, NOW_MS)
         return f"--> {notation_of(decode_reply(encode_reply(result)))}"
 
     lines = Path(__file__).with_name("scripts.txt").read_text(encoding="utf-8").splitlines()

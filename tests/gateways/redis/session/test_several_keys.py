@@ -10,7 +10,7 @@ from support.redis_gateway import as_received, code_of, redis_cluster, request
 from support.redis_peers import Peer, in_event_loop, unbound_server, until
 
 from zdynamo.gateways.redis.database.transactions import CHANGING, NOT_FINALIZED
-from zdynamo.gateways.redis.replies import OK, QUEUED, Error
+from zdynamo.gateways.redis.replies import NULL_ARRAY, OK, QUEUED, Error
 from zdynamo.gateways.redis.resp import REPLY_BYTES_MAX
 from zdynamo.gateways.redis.session.order import JOINED_COST_MAX
 from zdynamo.gateways.redis.session.pipeline import SKIPPED
@@ -30,6 +30,7 @@ from zdynamo.protocol.levels import OLDEST
 from zdynamo.protocol.transactions import TRANSACTION_BYTES_MAX, TRANSACTION_KEYS_MAX
 
 BUCKET = "redis0"
+APPEND_B_TO_A = """EVAL "return redis.call('APPEND', KEYS[1], redis.call('GET', 'b'))" 1 a"""
 
 
 @pytest.fixture(scope="module")
@@ -123,6 +124,32 @@ async def test_a_write_of_several_keys_is_refused_until_the_upgrade_is_finalized
         assert not isinstance((await peer.replies())[-1], Error)
 
     assert NOT_FINALIZED.startswith("CROSSSLOT") and "upgrade finalize" in NOT_FINALIZED
+
+
+@pytest.mark.slow
+@in_event_loop
+async def test_a_script_with_an_undeclared_key_is_refused_until_the_upgrade_is_finalized(relay, unfinalized, db):
+    replies = await send(relay, "INCR a", APPEND_B_TO_A, "INCR a")
+
+    assert (replies, values_in(db, "ab")) == ([1, Error(NOT_FINALIZED.encode()), 2], [b"2", b"0"])
+
+
+@pytest.mark.slow
+@in_event_loop
+async def test_a_script_runs_again_if_an_undeclared_key_changes(relay, db):
+    relay.before_first_write(lambda: db.put("b", b"new", bucket=BUCKET))
+
+    assert (await send(relay, APPEND_B_TO_A), values_in(db, "a")) == ([4], [b"0new"])
+
+
+@pytest.mark.slow
+@in_event_loop
+async def test_a_watch_applies_to_a_script_with_an_undeclared_key(relay, db):
+    relay.before_first_write(lambda: db.put("a", b"new", bucket=BUCKET))
+
+    replies = await send(relay, "WATCH a", "MULTI", APPEND_B_TO_A, "EXEC")
+
+    assert (replies[-1], values_in(db, "a")) == (NULL_ARRAY, [b"new"])
 
 
 @in_event_loop

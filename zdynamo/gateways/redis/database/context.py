@@ -30,6 +30,14 @@ TOO_SLOW = "TRYAGAIN the script or MULTI block timed out, and wrote nothing: do 
 RunBatch = Callable[[States, Sequence[Any], int], Awaitable[tuple[States, Sequence[Reply]]]]
 
 
+class MissingKeys(Exception):
+    """Scripts have used keys that their operations do not name. The batch has no result, and must run again."""
+
+    def __init__(self, keys: Sequence[Sequence[bytes]]) -> None:
+        """`keys` has the missing keys of each leading operation of the batch."""
+        self.keys = keys
+
+
 class Context(Struct):
     """The shared state."""
 
@@ -61,7 +69,7 @@ class Context(Struct):
     async def run_until(
         self, due_ms: int, states: States, operations: Sequence[Operation], now_ms: int
     ) -> tuple[States, Sequence[Reply]]:
-        """Call `run_batch`. Raises: CommandError if it has not completed by the monotonic time `due_ms`."""
+        """Call `run_batch`. Raises: MissingKeys, or CommandError if it is incomplete at the monotonic `due_ms`."""
         try:
             async with asyncio.timeout((due_ms - monotonic.now_ms()) / 1000):
                 return await self.run_batch(states, operations, now_ms)

@@ -74,12 +74,12 @@ class Database:
                 job.is_slow = True
         keys = keys_of(operations) if job.is_slow or len(operations) > 1 else (key,)
         job.is_slow |= len(operations) > JOB_OPERATIONS_MAX
+        job.conditions = conditions or job.conditions
         if len(keys) == 1 and (not conditions or conditions.keys() == {(number, key)}):
             target = Target(token, bucket_of(number), key)
             job.condition = conditions[number, key] if conditions else None
         else:
             target = KeySet(token, bucket_of(number), b"", frozenset(keys))
-            job.conditions = conditions or {}
             job.is_isolated = bool(conditions)
             job.is_joined = is_joined
         try:

@@ -4,7 +4,7 @@ An *attempt* takes a batch from the queue, reads the key, applies the operations
 compare-and-set. The batch takes effect at that write, or at the read if nothing was written. Both are sent after the
 batch is complete, so every job takes effect between its arrival and its reply.
 
-The batch of a `KeySet` is a transaction instead (`transactions.py`).
+The batch of a `KeySet` is a transaction instead (`transactions.py`), and so is one whose scripts use further keys.
 
 A job that may write returns to the queue only if its write has certainly not been applied.
 """
@@ -21,7 +21,7 @@ from msgspec import Struct
 from zdynamo.client.engine.outcomes import Outcome
 from zdynamo.common.system import monotonic
 from zdynamo.gateways.redis.commands import Operation, Workspace, keys_of
-from zdynamo.gateways.redis.database.context import TIMED_OUT, WRITE_RESERVE, Context, needs_time, time_for
+from zdynamo.gateways.redis.database.context import TIMED_OUT, WRITE_RESERVE, Context, MissingKeys, needs_time, time_for
 from zdynamo.gateways.redis.database.failures import error_in, failure_of, is_invalid, report_bug, unknown
 from zdynamo.gateways.redis.database.native import native_write
 from zdynamo.gateways.redis.database.requests import Condition, Conditions, KeySet, Target
@@ -46,7 +46,7 @@ class Job(Struct, eq=False):
     condition: Condition | None  # If set, the job runs only if the key is unchanged.
     future: "asyncio.Future[list[Reply] | None]"
     due_ms: int
-    conditions: Conditions = {}  # The same, for a job of a `KeySet`.
+    conditions: Conditions = {}  # The same, for a transaction.
     is_joined: bool = False  # The caller can run the operations separately, so the job need not persist.
     writes: bool = False
     scripts: int = 0  # The number of operations that are scripts.
@@ -186,6 +186,8 @@ class KeyQueue:
             task = yield self._context.run_until(self._batch[0].due_ms, {key: state}, _operations_of(jobs), now_ms)
             try:
                 states, replies = _result_of(task)
+            except MissingKeys:
+                return (yield from self._transact(jobs))
             except CommandError as failure:
                 return _fail([job for job in jobs if job.is_slow], failure)
             after = states[key]

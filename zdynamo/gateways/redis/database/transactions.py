@@ -2,11 +2,16 @@
 
 Operations that only read need an atomic read. If each key has a native write, one transaction without a read suffices.
 Otherwise the operations are the function of a read-modify-write, which reserves its keys after a conflict.
+
+If a script uses a key that it has not declared, that key is read too, and all operations are applied again. Only a run
+that had the state of every key counts, and the commit checks those states like any others.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import compress
 from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from zdynamo.client.api.steps import StepsTo
 from zdynamo.client.api.transactions.calls import Key, TransactionCalls, check_count
@@ -18,9 +23,16 @@ from zdynamo.client.engine.outcomes import raw_outcome
 from zdynamo.client.io.connection import ANONYMOUS
 from zdynamo.common.system import monotonic
 from zdynamo.errors import RequestError
-from zdynamo.gateways.redis.commands import Operation, States, keys_of
+from zdynamo.gateways.redis.commands import JointOperation, Operation, States, keys_of
 from zdynamo.gateways.redis.database.buckets import bucket_of
-from zdynamo.gateways.redis.database.context import JOB_OPERATIONS_MAX, TIMED_OUT, Context, needs_time, time_for
+from zdynamo.gateways.redis.database.context import (
+    JOB_OPERATIONS_MAX,
+    TIMED_OUT,
+    Context,
+    MissingKeys,
+    needs_time,
+    time_for,
+)
 from zdynamo.gateways.redis.database.failures import failure_of, read_failure_of
 from zdynamo.gateways.redis.database.keyspace import Keyspace
 from zdynamo.gateways.redis.database.native import native_write
@@ -38,6 +50,8 @@ GET_KEYS_MAX = 256  # Further keys are read afterwards, so that the size of the 
 READ_BYTES_MAX = 128 * 2**20  # A command whose keys have larger values is refused.
 PROCESS_READ_BYTES_MAX = 256 * 2**20  # While the commands in progress have read this much, large reads fail.
 SMALL_READ_BYTES_MAX = 128 * 2**10
+DISCOVERIES_MAX = 100  # Operations are refused if their scripts find further keys in this many successive runs.
+ENDLESS = "ERR the script wrote nothing, because each run of it has used further keys: declare them in KEYS"
 NOT_FINALIZED = (
     "CROSSSLOT a write that involves several keys needs feature level 7: upgrade all nodes to 0.14, "
     "and run zdynamo upgrade finalize"
@@ -61,11 +75,11 @@ class Transaction(TransactionCalls):
             token=target.token or ANONYMOUS,
         )
         self._context = context
-        self._operations = operations
+        self._operations = list(operations)
         self._due_ms = due_ms
-        self._targets = {key: Target(target.token, target.bucket, key) for key in keys_of(operations)}
+        self._target_token = target.token  # Unlike `_token`, it may be empty.
         self._conditions = {(bucket_of(number), key): each for (number, key), each in conditions.items()}
-        self._keys = list(dict.fromkeys([*((target.bucket, key) for key in self._targets), *self._conditions]))
+        self._list_keys()
         self._has_held = False
         self._read_bytes = 0  # Of the largest pass over the keys.
 
@@ -82,8 +96,7 @@ class Transaction(TransactionCalls):
             if writes:
                 check_count(len(self._keys))
                 return await self._write_natively() or await self._read_and_write()
-            reads = await context.client.run_steps(self._read(self._keys, 0 if is_joined else self._due_ms))
-            return await self._apply(reads)
+            return await self._read_and_apply(lambda keys: self._read(keys, 0 if is_joined else self._due_ms))
         except RequestError as error:  # Only `_commit` can have written.
             raise read_failure_of(error, self._bucket) from None
         finally:
@@ -114,16 +127,35 @@ class Transaction(TransactionCalls):
     async def _read_and_write(self) -> Sequence[Reply] | None:
         runs, replies = Runs(self, busy_keys=self._context.busy_keys), None
         while not runs.has_result:
-            run = await self._context.client.run_steps(self._begin(runs))
-            replies = await self._apply([run.reads[key] for key in self._keys], run)
+            run = await self._context.client.run_steps(runs.begin())
+            replies = await self._read_and_apply(run.read, run)
             await self._commit(runs.commit(None))
             self._context.metrics.conflicts += not runs.has_result
         return replies
 
-    def _begin(self, runs: Runs) -> StepsTo[Run]:
-        run = yield from runs.begin()
-        yield from run.read(self._keys)
-        return run
+    async def _read_and_apply(
+        self, read: Callable[[list[Key]], StepsTo[list[Read]]], run: Run | None = None
+    ) -> Sequence[Reply] | None:
+        """Read the keys and call `_apply`, until no script uses a further key."""
+        for discoveries in range(DISCOVERIES_MAX):
+            reads = await self._context.client.run_steps(read(self._keys))
+            if discoveries:  # A run reads only the new keys.
+                self._count_bytes(sum(self._sizes.values()))
+            try:
+                return await self._apply(reads, run)
+            except MissingKeys as missing:
+                self._add_keys(missing.keys)
+        raise Refusal(ENDLESS)
+
+    def _add_keys(self, keys_by_operation: Sequence[Sequence[bytes]]) -> None:
+        for position, keys in enumerate(keys_by_operation):
+            if isinstance(operation := self._operations[position], JointOperation):
+                self._operations[position] = replace(operation, keys=[*operation.keys, *keys])
+        self._list_keys()
+
+    def _list_keys(self) -> None:
+        self._targets = {key: Target(self._target_token, self._bucket, key) for key in keys_of(self._operations)}
+        self._keys = list(dict.fromkeys([*((self._bucket, key) for key in self._targets), *self._conditions]))
 
     async def _apply(self, reads: list[Read], run: Run | None = None) -> Sequence[Reply] | None:
         """Apply the operations to the reads of all keys, unless a condition fails. `run` receives the writes."""

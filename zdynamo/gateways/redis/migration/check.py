@@ -23,8 +23,8 @@ ONLY_FOR_SENTINEL = {"subscribe", "psubscribe"}  # The gateway refuses an applic
 SUPPORTED = {row.name.decode() for row in ROWS} - ONLY_FOR_SENTINEL
 TRACKING = "CLIENT TRACKING was called: unless only an import did so, disable client-side caching"
 UNDETECTED = (
-    f"a write other than DEL or UNLINK can use at most {TRANSACTION_KEYS_MAX} keys and {TRANSACTION_BYTES_MAX} bytes, "
-    "and a script only the keys that it declares. The check cannot see the keys of a command: test the application"
+    f"a write other than DEL or UNLINK can use at most {TRANSACTION_KEYS_MAX} keys and {TRANSACTION_BYTES_MAX} bytes. "
+    "The check cannot see the keys of a command: test the application"
 )
 GATEWAY_VERSION = (7, 0)
 NEWER = "the source is newer than Redis 7.0: the gateway refuses newer options, such as ZRANK WITHSCORE and SET IFEQ"

@@ -1,4 +1,4 @@
-"""Lua scripts on their declared keys, which run in a child process with time and memory limits.
+"""Lua scripts, which run in a child process with time and memory limits.
 
 Start with `scripts.py`.
 May import from `redis`: commands, database.

@@ -44,16 +44,17 @@ def _requests() -> Iterator[Request]:
 def _responses(request: Request, cpu_limit_s: float) -> Iterator[bytes]:
     states = {key: decode_state(state) for key, state in request.states.items()}
     for call in request.calls:
-        before = {key: states[key] for key in call.keys}
+        before = {key: states[key] for key in call.known_keys}
         signal.setitimer(signal.ITIMER_PROF, cpu_limit_s)
         signal.alarm(STALL_S)
         is_overdue = monotonic.now_ms() > request.due_ms
-        after, reply, restrictions = (before, OVERDUE, []) if is_overdue else run_script(call, before, request.now_ms)
+        result = (before, OVERDUE, [], []) if is_overdue else run_script(call, before, request.now_ms)
+        after, reply, restrictions, missing_keys = result
         signal.setitimer(signal.ITIMER_PROF, 0)
         signal.alarm(0)
         states |= after
-        written = {key: encode_state(state) for key, state in after.items() if state is not before[key]}
-        yield messages.frame(Response(messages.encode_reply(reply), written, restrictions))
+        written = {key: encode_state(state) for key, state in after.items() if state is not before.get(key)}
+        yield messages.frame(Response(messages.encode_reply(reply), written, restrictions, missing_keys))
 
 
 if __name__ == "__main__":

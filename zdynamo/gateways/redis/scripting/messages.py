@@ -27,6 +27,13 @@ class Call(Struct, frozen=True, array_like=True):
     values: Arguments = ()  # ARGV.
     only_compiles: bool = False  # If true, the script does not run, and the reply is None or its syntax error.
     time_us: int = 0  # The Unix time that TIME returns.
+    further_keys: Arguments = ()  # The request has their states too, because an earlier run has used them.
+    seed: int = 0  # Of commands such as SPOP. Each run makes the same choices, which may determine its keys.
+
+    @property
+    def known_keys(self) -> set[bytes]:
+        """The keys whose states the script receives. KEYS may contain an empty string, which no command accepts."""
+        return {*self.keys, *self.further_keys} - {b""}
 
 
 class Request(Struct, frozen=True, array_like=True):
@@ -51,6 +58,7 @@ class Response(Struct, frozen=True, array_like=True):
     reply: bytes
     written: dict[bytes, bytes] = {}  # The new states of the keys that the call has written.
     restrictions: list[Restriction] = []
+    missing_keys: list[bytes] = []  # If there are any, the result is only a guess. See `run_script`.
 
 
 decode_request = msgspec.msgpack.Decoder(Request).decode

@@ -15,6 +15,7 @@ from zdynamo.common.system.platforms import IS_WINDOWS
 from zdynamo.common.system.processes import command, signal_name
 from zdynamo.gateways.redis.commands import States
 from zdynamo.gateways.redis.commands.entry import decode_state, encode_state
+from zdynamo.gateways.redis.database.context import MissingKeys
 from zdynamo.gateways.redis.refusals import Refusals
 from zdynamo.gateways.redis.replies import CommandError, Error, Reply, Unavailable
 from zdynamo.gateways.redis.scripting import messages
@@ -62,19 +63,24 @@ class LuaProcess:
 
         Raises:
             CommandError: No process can be started.
+            MissingKeys: A script has used further keys.
         """
         if IS_WINDOWS:  # Only the gateway of the test fixture runs there.
             raise CommandError("ERR scripts do not run on Windows: use WSL 2 or Docker")
         due_ms = monotonic.now_ms() + self._timeout_ms
-        initial = {key: encode_state(states[key]) for key in {key for call in calls for key in call.keys}}
+        initial = {key: encode_state(states[key]) for key in {key for call in calls for key in call.known_keys}}
         written: dict[bytes, bytes] = {}
-        replies: list[Reply] = []
-        while remaining := calls[len(replies) :]:
+        responses: list[Response] = []
+        while remaining := calls[len(responses) :]:
             for response in await self._submit(Request(initial | written, remaining, now_ms, due_ms)):
-                replies.append(messages.decode_reply(response.reply))
+                responses.append(response)
                 written |= response.written
-                for restriction in response.restrictions:
-                    self._report(restriction)
+        if any(missing_keys := [each.missing_keys for each in responses]):
+            raise MissingKeys(missing_keys)
+        for response in responses:
+            for restriction in response.restrictions:
+                self._report(restriction)
+        replies = [messages.decode_reply(each.reply) for each in responses]
         return states | {key: decode_state(state) for key, state in written.items()}, replies
 
     async def close(self) -> None:

@@ -3,13 +3,14 @@
 The sandbox protects against faulty scripts. It is not a security boundary, which is why scripts need write rights.
 """
 
+import random
 from functools import cache
 from importlib.resources import files
 from typing import Any, NoReturn
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
-from zdynamo.gateways.redis.commands import COMMANDS, States, Workspaces, keys_of, plan
+from zdynamo.gateways.redis.commands import COMMANDS, States, Workspace, Workspaces, keys_of, plan
 from zdynamo.gateways.redis.replies import (
     PONG,
     CommandError,
@@ -26,7 +27,7 @@ from zdynamo.gateways.redis.scripting.source import sha_of
 
 MEMORY_BYTES_MAX = 32 * 2**20  # Includes ARGV, and garbage that Lua has not yet collected.
 OUT_OF_MEMORY = f"ERR the script wrote nothing, because it needs over {MEMORY_BYTES_MAX} bytes of memory: use less data"
-UNDECLARED_KEY = "ERR the script wrote nothing, because it used a key that is not in KEYS: declare every key"
+GUESSED_COMMANDS_MAX = 1_000  # A run that has met a missing key stops after this many commands.
 WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
 NOT_ALLOWED = "ERR This Redis command is not allowed from script"
 RESTRICTIONS_MAX = 8  # Distinct restrictions that one script reports. Further ones are dropped.
@@ -40,16 +41,20 @@ _FORBIDDEN_IN_REDIS = {
 _FORBIDDEN_HERE = {b"info", b"select"}
 
 
-def run_script(call: Call, states: States, now_ms: int) -> tuple[States, Reply, list[Restriction]]:
-    """Return the new states of the call's keys, the reply and the restrictions that the script met.
+def run_script(call: Call, states: States, now_ms: int) -> tuple[States, Reply, list[Restriction], list[bytes]]:
+    """Return the new states of the call's keys, the reply, the restrictions that the script met, and the missing keys.
 
     A state is the same object if its key was not written. As in Redis, the writes before an error remain. They are
     discarded if the script fails on a restriction that Redis lacks, because its author cannot have expected that.
+
+    A key is *missing* if the script uses it and `states` lacks it. The run continues as if the key were absent, so that
+    it finds many missing keys. Its result is then only a guess, and the script must run again with their states.
     """
+    random.seed(call.seed)
     execution = _Execution(call, states, now_ms)
     try:
         reply = execution.run()
-        return execution.workspaces.result(), reply, execution.restrictions
+        return execution.workspaces.result(), reply, execution.restrictions, execution.missing_keys
     except CommandError as error:
         failure = error.reply
     except LuaMemoryError:  # The memory was too full even to lift the limit.
@@ -58,7 +63,7 @@ def run_script(call: Call, states: States, now_ms: int) -> tuple[States, Reply, 
         del execution.lua  # The runtime refers to the execution, so its memory would wait for the cycle collector.
     if failure.is_refusal:
         execution.note(Restriction(b"eval", failure.text))
-    return states, Error(failure.text), execution.restrictions
+    return states, Error(failure.text), execution.restrictions, execution.missing_keys
 
 
 def seed_random(seed: int) -> None:
@@ -89,7 +94,10 @@ class _Execution:
         self.lua = _new_runtime()
         self.workspaces = Workspaces(states, now_ms)
         self.restrictions: list[Restriction] = []
+        self.missing_keys: list[bytes] = []
+        self._guessed_commands = 0
         self._call = call
+        self._now_ms = now_ms
         self._fatal = ""  # An error that ends the script even if the script catches it.
 
     def run(self) -> Reply:
@@ -141,8 +149,13 @@ class _Execution:
         if command.writes and not self._call.script.may_write:
             raise CommandError("ERR Write commands are not allowed from read-only scripts.")
         planned = plan(arguments)
-        if not keys_of(planned.operations).keys() <= self.workspaces.keys():
-            self._abort(UNDECLARED_KEY)
+        for key in keys_of(planned.operations):
+            if key not in self.workspaces:
+                self.missing_keys.append(key)
+                self.workspaces[key] = Workspace(None, self._now_ms)
+        self._guessed_commands += bool(self.missing_keys)
+        if self._guessed_commands > GUESSED_COMMANDS_MAX:  # The script may be waiting for a value of a missing key.
+            self._abort("ERR the script must run again")
         return planned.combine([self.workspaces.apply(operation) for operation in planned.operations])
 
     def _execute_keyless(self, name: bytes, words: tuple[bytes, ...]) -> Reply:

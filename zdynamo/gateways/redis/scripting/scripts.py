@@ -1,6 +1,7 @@
 """EVAL, EVALSHA and SCRIPT. A script is a function of its keys' states, so it can run again after a conflict."""
 
 import asyncio
+import random
 from collections.abc import Sequence
 from importlib.util import find_spec
 from itertools import groupby
@@ -11,10 +12,11 @@ from zdynamo.client.io.loop import LoopClient
 from zdynamo.config.options import RedisSettings
 from zdynamo.gateways.redis.commands import Arguments, JointOperation, Operation, Plan, States
 from zdynamo.gateways.redis.commands.integers import parse_integer
-from zdynamo.gateways.redis.commands.operations import EMPTY_KEY, constant_plan
+from zdynamo.gateways.redis.commands.operations import constant_plan
 from zdynamo.gateways.redis.database.batches import apply_in_turns
 from zdynamo.gateways.redis.database.buckets import META_BUCKET, bucket_of
 from zdynamo.gateways.redis.database.clock import ClusterClock
+from zdynamo.gateways.redis.database.context import MissingKeys
 from zdynamo.gateways.redis.database.failures import check_write_right
 from zdynamo.gateways.redis.refusals import Refusals
 from zdynamo.gateways.redis.replies import OK, CommandError, Error, Refusal, Reply, Unavailable
@@ -37,7 +39,7 @@ _TIME_SCRIPT = parse_script(b"return redis.call('TIME')")
 
 
 class ScriptOperation(JointOperation, frozen=True):
-    """A script that has keys, which only `Scripts.run_batch` can apply."""
+    """A script that has keys, which only `Scripts.run_batch` can apply. It may turn out to need further keys."""
 
     call: Call
 
@@ -60,10 +62,10 @@ class Scripts:
         """Plan EVAL or EVALSHA without I/O. Return None if the script is not cached or has no key."""
         sha, keys = self._parse(token, number, arguments)
         script = self._store.cached(sha)
-        return _plan_of(script, keys, arguments) if script and keys else None
+        return _plan_of(_call_of(script, keys, arguments), keys, arguments) if script and any(keys) else None
 
     async def plan(self, token: bytes, number: int, arguments: Arguments) -> Plan:
-        """Plan EVAL or EVALSHA. A script without keys runs now, and its plan has no operations."""
+        """Plan EVAL or EVALSHA. A script that declares no key runs now. Unless it uses one, it needs no operation."""
         sha, keys = self._parse(token, number, arguments)
         if _is_evalsha(arguments):
             await self._store.fetch(token, [sha])
@@ -72,11 +74,14 @@ class Scripts:
             if _is_evalsha(arguments):
                 raise CommandError(NO_SCRIPT)
             script = await self._compile(arguments[1])
-        if keys:
-            return _plan_of(script, keys, arguments)
+        call = _call_of(script, keys, arguments)
+        if any(keys):
+            return _plan_of(call, keys, arguments)
         await self._clock.confirm()
-        reply = await self._run_keyless(Call(script, values=arguments[3:]))
-        return constant_plan(reply)
+        try:
+            return constant_plan(await self._run_keyless(call))
+        except MissingKeys as missing:
+            return _plan_of(call, missing.keys[0][:1], arguments)  # The other keys are guesses.
 
     async def run_batch(
         self, states: States, operations: Sequence[Operation], now_ms: int
@@ -85,8 +90,12 @@ class Scripts:
         replies: list[Reply] = []
         for _, group in groupby(operations, lambda each: type(each) is ScriptOperation):
             adjacent = list(group)
-            if calls := [each.call for each in adjacent if isinstance(each, ScriptOperation)]:
-                states, new_replies = await self._run(states, calls, now_ms)
+            if scripts := [each for each in adjacent if isinstance(each, ScriptOperation)]:
+                calls = [replace(each.call, further_keys=each.keys) for each in scripts]
+                try:
+                    states, new_replies = await self._run(states, calls, now_ms)
+                except MissingKeys as missing:
+                    raise MissingKeys([*(() for _ in replies), *missing.keys]) from None
             else:
                 states, new_replies = await apply_in_turns(states, adjacent, now_ms)
             replies += new_replies
@@ -132,8 +141,6 @@ class Scripts:
         if key_count < 0:
             raise CommandError("ERR Number of keys can't be negative")
         keys = arguments[3 : 3 + key_count]
-        if b"" in keys:
-            raise Refusal(EMPTY_KEY)
         return arguments[1].lower() if is_evalsha else sha_of(arguments[1]), keys
 
     async def _compile(self, source: bytes) -> Script:
@@ -162,13 +169,17 @@ class Scripts:
 
 def time_plan(key: bytes) -> Plan:
     """Plan TIME as a script, so that it runs in order with the scripts on a key."""
-    return _plan_of(_TIME_SCRIPT, (key,), (b"time",))
+    return _plan_of(Call(_TIME_SCRIPT), (key,), (b"time",))
 
 
 def _is_evalsha(arguments: Arguments) -> bool:
     return arguments[0].lower() == b"evalsha"
 
 
-def _plan_of(script: Script, keys: Arguments, arguments: Arguments) -> Plan:
-    call = Call(script, keys, arguments[3 + len(keys) :])
-    return Plan((ScriptOperation(keys[0], arguments, script.may_write, keys, call),))
+def _call_of(script: Script, keys: Arguments, arguments: Arguments) -> Call:
+    return Call(script, keys, arguments[3 + len(keys) :], seed=random.getrandbits(63))
+
+
+def _plan_of(call: Call, keys: Arguments, arguments: Arguments) -> Plan:
+    keys = [key for key in keys if key]
+    return Plan((ScriptOperation(keys[0], arguments, call.script.may_write, keys, call),))
