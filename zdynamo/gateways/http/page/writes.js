@@ -6,6 +6,7 @@
 //   isFulfilledBy  A function that returns true if the values of the key show the write's result.
 //   isUnchanged    A function that returns true if a success has changed nothing. It receives the later `readKey`, or null.
 //   remark         A sentence for a success.
+//   refusalHint    A sentence for an error with the code "refused".
 //   isConditional  The write applies only to the version that was shown.
 //   isRepeatable   `send` can be called again after an unknown outcome, and the write then applies only once.
 //   ignoresExpiry  The write does not use the selected expiry.
@@ -30,13 +31,13 @@ export async function send(write) {
     const path = pathOf(resource, write.target.bucket, write.target.key) + (String(parameters) && `?${parameters}`);
     isSent = true;
     const response = await request(method, path, headers, body);
-    return { ...resultOf(response), line: response.line };
+    return { ...resultOf(response, write), line: response.line };
   } catch (error) {
     return { state: isSent ? "unknown" : "refused", reason: messageOf(error), line: "" };
   }
 }
 
-function resultOf(response) {
+function resultOf(response, { refusalHint }) {
   const { status } = response, answer = response.headers.get("content-type") === JSON_TYPE ? jsonOf(response) : {};
   if (answer.exists === false || answer.error?.code === "absent") return { state: "missed", reason: "The key has no value." };
   if (answer.touched === false) return { state: "missed", reason: "The key is absent, is about to expire, or has just changed." };
@@ -45,14 +46,12 @@ function resultOf(response) {
   // A 5xx proves that nothing was written only if it is the API's own 501 or 503, and not a proxy's.
   const isRefused = status < 500 || Boolean(answer.error) && (status === 501 || status === 503);
   const reason = answer.error ? reasonOf(errorOf(response)) : `The status was ${status}.`;
+  if (refusalHint && answer.error?.code === "refused") return { state: "refused", reason: `${reason} ${refusalHint}` };
   return { state: isRefused ? "refused" : "unknown", reason };
 }
 
-/** Return an error of the API as a sentence. The form calls the parameter `ttl_ms` a duration, and does not show increment IDs. */
+/** Return an error of the API as a sentence. The form calls the parameter `ttl_ms` a duration. */
 function reasonOf(error) {
-  if (error.includes(" increment IDs, ")) {
-    return `${sentence(error)} The dashboard needs an ID to count once. "zdynamo counter" adds without one.`;
-  }
   return error.startsWith("ttl_ms is ") ? "The duration is invalid or too long: enter one such as 90s, 1h30m or 7d." : sentence(error);
 }
 
@@ -156,6 +155,7 @@ async function prepareIncrement(write, { increment }, ttl) {
   write.remark = write.ignoresExpiry && "The counter has kept its expiry: press Extend expiry to change it.";
   write.isUnchanged = () => increment === "0" && !isNew;
   write.isRepeatable = true;
+  write.refusalHint = 'The dashboard sends an ID with each increment. "zdynamo counter" adds without one.';
   return patch(`{"increment": ${increment}, "id": "${id}"}`, ttl);
 }
 
