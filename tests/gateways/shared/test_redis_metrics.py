@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from zdynamo.gateways.shared.redis_metrics import COMMANDS_MAX, Metrics, create_file, outcome_of
+from zdynamo.gateways.shared.redis_metrics import COMMANDS_MAX, Metrics, create_file
 
 
 @pytest.fixture
@@ -51,17 +51,3 @@ def test_names_that_do_not_fit_are_counted_as_unsupported():
 
     assert len(counted(metrics)) == COMMANDS_MAX
     assert counted(metrics)["unsupported", "ok"] == 11
-
-
-@pytest.mark.parametrize(
-    ("error", "outcome"),
-    [
-        (b"ERR syntax error", "error"),
-        (b"NOPERM no", "denied"),
-        (b"TRYAGAIN later", "unavailable"),
-        (b"UNKNOWN", "unknown"),
-        (b"", "error"),
-    ],
-)
-def test_the_error_code_determines_the_outcome(error, outcome):
-    assert outcome_of(error) == outcome

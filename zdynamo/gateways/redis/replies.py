@@ -22,6 +22,14 @@ class Error(Struct, frozen=True):
     is_denial: bool = False  # See `Denial`.
     # Set if the cluster or the gateway has failed, rather than the command. The code is then TRYAGAIN or UNKNOWN.
     failure: Literal["", "unavailable", "overloaded", "unknown"] = ""
+    counted_as: Literal["error", "denied", "unavailable"] = "error"  # Applies unless it is a denial or a failure.
+
+    @property
+    def outcome(self) -> Literal["error", "denied", "unavailable", "unknown"]:
+        """The label in the metrics. It does not depend on the text, which a script can choose."""
+        if self.failure:
+            return "unknown" if self.failure == "unknown" else "unavailable"
+        return "denied" if self.is_denial else self.counted_as
 
 
 @final

@@ -12,15 +12,6 @@ from typing import Literal, get_args
 
 Outcome = Literal["ok", "error", "denied", "unavailable", "unknown"]
 OUTCOMES: tuple[Outcome, ...] = get_args(Outcome)
-OUTCOME_BY_CODE: dict[bytes, Outcome] = {
-    b"NOAUTH": "denied",
-    b"WRONGPASS": "denied",
-    b"NOPERM": "denied",
-    b"TRYAGAIN": "unavailable",
-    b"MASTERDOWN": "unavailable",
-    b"OOM": "unavailable",
-    b"UNKNOWN": "unknown",
-}
 UNSUPPORTED = b"unsupported"  # The name under which all unsupported commands are counted.
 COMMANDS_MAX = 256  # Distinct command names. Further names are counted as UNSUPPORTED.
 NAME_BYTES_MAX = 32  # A longer name is counted as UNSUPPORTED.
@@ -32,11 +23,6 @@ CONNECTIONS, CONFLICTS, REFUSALS, ISOLATED, DOWN, SWITCHES, ABANDONED, SHED, ROW
 ROW_WORDS = len(OUTCOMES) + NAME_BYTES_MAX // WORD_BYTES
 FILE_BYTES = (HEADER_WORDS + COMMANDS_MAX * ROW_WORDS) * WORD_BYTES
 COLUMNS = {outcome: column for column, outcome in enumerate(OUTCOMES)}
-
-
-def outcome_of(error: bytes) -> Outcome:
-    """Return the outcome of a command that failed with this error text, which starts with the error code."""
-    return OUTCOME_BY_CODE.get(error.partition(b" ")[0], "error")
 
 
 def create_file() -> int:

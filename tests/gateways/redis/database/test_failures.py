@@ -9,6 +9,11 @@ from zdynamo.gateways.redis.database.failures import error_in, failure_of
 from zdynamo.protocol.client import Refused
 from zdynamo.protocol.refusals import RefusalCause
 
+OUTCOMES = {
+    b"ERR": "error", b"NOPERM": "denied", b"WRONGPASS": "denied", b"OOM": "unavailable", b"TRYAGAIN": "unavailable",
+    b"UNKNOWN": "unknown",
+}  # fmt: skip
+
 
 @pytest.mark.parametrize(
     ("error", "code"),
@@ -32,6 +37,7 @@ def test_only_a_write_that_may_be_applied_is_unknown(error: errors.RequestError,
     failure = failure_of(error)
 
     assert (failure.reply.text.split()[0], failure.may_be_applied) == (code, code == b"UNKNOWN")
+    assert failure.reply.outcome == OUTCOMES[code]
 
 
 @pytest.mark.parametrize(

@@ -47,6 +47,16 @@ def test_scripts_on_one_key_are_atomic_across_gateways(clients):
     assert replies == [sorted(each) for each in replies]
 
 
+@pytest.mark.parametrize("code", ["UNKNOWN", "TRYAGAIN", "NOPERM", "OOM"])
+def test_a_script_cannot_choose_the_outcome_under_which_it_is_counted(gateways, clients, code):
+    metrics = gateways[0].server.gateway.metrics
+    before = metrics.commands().get(("eval", "error"), 0)
+
+    assert code_of(clients[0].call("EVAL", "return redis.error_reply(ARGV[1])", 0, f"{code} chosen")) == code
+
+    assert metrics.commands()["eval", "error"] == before + 1
+
+
 def test_only_a_loaded_script_is_known_to_other_gateways(clients):
     first, second = clients
     loaded, evaluated = first.call("SCRIPT", "LOAD", "return 'loaded'"), sha_of(b"return 'evaluated'")

@@ -25,11 +25,11 @@ def read_failure_of(error: RequestError, bucket: str = "") -> CommandError:
     """Like `failure_of`, for a request that cannot have written anything."""
     reason = str(error)
     if isinstance(error, NotAllowed):
-        return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}")
+        return CommandError(f"{'WRONGPASS' if error.unknown else 'NOPERM'} {reason}", counted_as="denied")
     if isinstance(error, Overloaded):  # Its own remedy is for Python programs.
         return CommandError(OVERLOADED, failure="overloaded")
     if isinstance(error, Refused) and error._cause == RefusalCause.DISK_FULL:
-        return CommandError(f"OOM {reason}")
+        return CommandError(f"OOM {reason}", counted_as="unavailable")
     if isinstance(error, Refused) and error._cause == RefusalCause.NOT_LINEARIZABLE:
         return unusable_bucket(bucket)
     return Refusal(f"ERR {reason}") if is_invalid(error) else Unavailable(f"TRYAGAIN {reason}")

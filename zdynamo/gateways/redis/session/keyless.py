@@ -48,13 +48,14 @@ def ping(session: Session, arguments: Arguments) -> "Reply | Coroutine[Any, Any,
 
 async def _ping_after_check(session: Session, arguments: Arguments) -> Reply:
     if problem := await session.gateway.isolation.recheck():
-        raise CommandError(f"MASTERDOWN {problem}")
+        raise CommandError(f"MASTERDOWN {problem}", counted_as="unavailable")
     return _pong(session, arguments)
 
 
 def _pong(session: Session, arguments: Arguments) -> Reply:
     if not session.is_authenticated:
-        raise CommandError(NOT_AUTHENTICATED)  # Not a `Denial`, because health checks must not count as failures.
+        # Not a `Denial`, because health checks must not count as failures.
+        raise CommandError(NOT_AUTHENTICATED, counted_as="denied")
     if len(arguments) > 2:
         raise arity_error("ping")
     if session.subscriptions and session.protocol == 2:
@@ -140,7 +141,7 @@ async def _authenticate(session: Session, password: bytes) -> None:
     try:
         await tokens.use(token)
     except NotAllowed as error:
-        raise CommandError(f"WRONGPASS {error}") from None
+        raise CommandError(f"WRONGPASS {error}", counted_as="denied") from None
     except RequestError as error:
         raise failure_of(error) from None
     session.token, session.is_authenticated = token, True

@@ -37,7 +37,6 @@ from zdynamo.gateways.redis.session.dispatch import dispatch
 from zdynamo.gateways.redis.session.scheduler import Job, Scheduler
 from zdynamo.gateways.redis.session.state import Gateway, Session
 from zdynamo.gateways.redis.session.steps import Barrier, Conditional, Hangup, Step
-from zdynamo.gateways.shared.redis_metrics import outcome_of
 from zdynamo.gateways.shared.shedding import WAITED_TICKS, Caller
 
 UNSENT_BYTES_MAX = 8 * 2**20  # While this many bytes of replies are unsent, no command starts.
@@ -368,7 +367,7 @@ class Pipeline:
         if self._blocker is job:
             self._blocker = None
         if job.name:
-            self._gateway.metrics.command(job.name, outcome_of(reply.text) if type(reply) is Error else "ok")
+            self._gateway.metrics.command(job.name, reply.outcome if type(reply) is Error else "ok")
         if type(reply) is Error:
             job.has_failed = bool(reply.failure)
             self._report(job.name, reply)
