@@ -3,7 +3,7 @@
 `zdynamo backup` and the simulator share this procedure, and each supplies its own `Transport`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from msgspec import Struct
@@ -65,6 +65,9 @@ class Transport(Protocol):
     ) -> list[Outcome]:
         """Send a request to the nodes concurrently, and return the outcome of each."""
 
+    async def ask_given(self, request: ClientRequest) -> Mapping[str, Outcome]:
+        """Send a request to each address that the operator has given for the cluster, and return the outcomes."""
+
     async def sleep(self, for_ms: int) -> None:
         """Wait for this long."""
 
@@ -100,6 +103,7 @@ class Checkpointer:
             topology = await self._transport.topology()
             nodes = live_members(topology)
             statuses = await self._check_members(topology, nodes)
+            may_be_copy = await self._check_lone_node(topology)
             try:
                 created, has_lapsed = await self._attempt(topology, nodes, pause_ms)
                 topologies = await self._ask_all(nodes, DescribeCluster(UNSENT, ""), Topology)
@@ -114,7 +118,7 @@ class Checkpointer:
             cluster = with_checkpoints(backed_up(self.id, topology), created)
             reports = {node.id: each for node, each in zip(nodes, created, strict=True)}
             is_incomplete = topology.is_forming or bool(missing_members(topology, statuses))
-            is_partial = is_incomplete or has_lapsed or lacks_voters(topology.layout, reports)
+            is_partial = is_incomplete or may_be_copy or has_lapsed or lacks_voters(topology.layout, reports)
             is_current = all(cluster.is_current(each) and not is_outdated(nodes, each) for each in topologies)
             if is_current and (self._allow_partial or not is_partial):
                 is_secured = any(each.counters.get("security.digest") for each in statuses)
@@ -145,6 +149,26 @@ class Checkpointer:
         if lacks_voters(topology.layout, {each.id: each for each in statuses}) and not self._allow_partial:
             raise BackupError(NO_VOTING_MAJORITY)
         return statuses
+
+    async def _check_lone_node(self, topology: Topology) -> bool:
+        """Return True if the cluster may be a copy of its first node from before the first join.
+
+        Such a copy knows no other member, so only the given addresses can reveal it.
+
+        Raises: BackupError instead, unless a partial backup is allowed.
+        """
+        if len(topology.members) > 1 or topology.removed or topology.layout.first_join:
+            return False
+        for address, outcome in (await self._transport.ask_given(DescribeCluster(UNSENT, ""))).items():
+            if isinstance(outcome, Topology) and outcome.cluster == topology.cluster and len(outcome.members) == 1:
+                continue
+            if self._allow_partial:
+                return True
+            raise BackupError(
+                f"{topology.members[0].record.name} knows no other member, and {address} does not confirm that, so it "
+                "may be a stale copy: reconnect it, or pass only its address as --node if the cluster has one node"
+            )
+        return False
 
     async def _attempt(
         self, topology: Topology, nodes: list[MemberRecord], pause_ms: int

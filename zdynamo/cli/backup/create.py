@@ -74,6 +74,7 @@ async def create_backup(
     progress: Callable[..., Any],
     keep: int | None = None,
     allow_partial: bool = False,
+    addresses: Sequence[str] = (),
 ) -> BackupResult:
     """Add a backup to a directory of backups. It is verified and synced before it is published.
 
@@ -82,6 +83,7 @@ async def create_backup(
         progress: Called with the keywords of `rich.progress.Progress.update`, in bytes.
         keep: Afterwards, delete all but this many complete backups of the cluster.
         allow_partial: Back up the available members even if acknowledged writes may be missing.
+        addresses: The addresses at which the operator expects members.
 
     Raises:
         BackupError, RequestError: The backup failed. The next one reuses the files that were copied.
@@ -89,7 +91,7 @@ async def create_backup(
     try:
         create_directory(folder)
         with FileLock(folder / "lock", timeout=0):
-            checkpointer = Checkpointer(_ClientTransport(client), allow_partial=allow_partial)
+            checkpointer = Checkpointer(_ClientTransport(client, addresses), allow_partial=allow_partial)
             writer = _BackupWriter(client, checkpointer, folder, throttle=throttle, progress=progress)
             try:
                 created = await writer.make(_start_time(folder), allow_partial)
@@ -114,8 +116,9 @@ def _start_time(folder: Path) -> datetime:
 
 
 class _ClientTransport:
-    def __init__(self, client: LoopClient) -> None:
+    def __init__(self, client: LoopClient, addresses: Sequence[str]) -> None:
         self._client = client
+        self._addresses = addresses
 
     async def topology(self) -> Topology:
         return await self._client.topology()
@@ -124,6 +127,10 @@ class _ClientTransport:
         self, nodes: Sequence[MemberRecord], request: ClientRequest, deadline_ms: int | None
     ) -> list[Outcome]:
         return await asyncio.gather(*(self._client.ask(request, deadline_ms, at=n.addresses.client) for n in nodes))
+
+    async def ask_given(self, request: ClientRequest) -> Mapping[str, Outcome]:
+        outcomes = await asyncio.gather(*(self._client.ask(request, at=each) for each in self._addresses))
+        return dict(zip(self._addresses, outcomes, strict=True))
 
     async def sleep(self, for_ms: int) -> None:
         await asyncio.sleep(for_ms / 1_000)

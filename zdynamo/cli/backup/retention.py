@@ -10,8 +10,13 @@ from zdynamo.cli.backup.manifest import UNFINISHED, Manifest, backups_in
 from zdynamo.common.system.durable import rename_durably
 from zdynamo.core.membership.restored import BackedUpCluster
 from zdynamo.errors import StoreDamaged
-from zdynamo.protocol.identity import may_be_same_cluster
+from zdynamo.protocol.identity import answers_to, may_be_same_cluster, origin_of
 from zdynamo.server.storage.verify import read_partition_states
+
+REGRESSION_REMEDY = (
+    "use another --node, or pass --partial; "
+    "if you rolled the cluster back, move the earlier backups to another directory"
+)
 
 
 def prune(folder: Path, newest: Path, manifest: Manifest, keep: int | None) -> list[Path]:
@@ -51,9 +56,11 @@ def find_regression(folder: Path, cluster: BackedUpCluster) -> str:
     """Return the cause and remedy if a new backup may lack writes of the last complete one, or an empty string."""
     for path, previous in _complete_backups(folder, cluster.id)[:1]:
         if cluster.layout.number < previous.cluster.layout.number:
+            return f"the nodes have an older layout than {path}, so they may be cut off: {REGRESSION_REMEDY}"
+    for path, previous in _complete_backups(folder, origin_of(cluster.id))[:1]:  # Of any cluster with this origin.
+        if not answers_to(cluster.id, previous.cluster.id):
             return (
-                f"the nodes have an older layout than {path}, so they may be cut off: use another --node, or pass "
-                "--partial; if you rolled the cluster back, move the earlier backups to another directory"
+                f"the nodes come from a copy of the cluster in {path} from before its first join: {REGRESSION_REMEDY}"
             )
     return ""
 

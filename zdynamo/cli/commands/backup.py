@@ -104,6 +104,7 @@ def backup(
     Example: zdynamo backup /backups --keep 7
     """
     addresses = check_addresses(nodes, timeout_ms)
+    given = () if list(nodes) == DEFAULT_NODES else addresses  # The default does not imply that there are three nodes.
 
     from zdynamo.cli.backup.create import BackupResult, create_backup
     from zdynamo.client.io.loop import LoopClient
@@ -111,7 +112,13 @@ def backup(
     async def run() -> BackupResult:
         async with LoopClient(*addresses, deadline_ms=timeout_ms) as client:
             return await create_backup(
-                client, folder, throttle=not full_speed, progress=update, keep=keep, allow_partial=partial
+                client,
+                folder,
+                throttle=not full_speed,
+                progress=update,
+                keep=keep,
+                allow_partial=partial,
+                addresses=given,
             )
 
     with progress_bar("backing up") as update:
