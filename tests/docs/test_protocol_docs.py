@@ -2,6 +2,7 @@
 
 import ast
 import json
+import re
 import runpy
 import typing
 from pathlib import Path
@@ -57,6 +58,26 @@ def test_each_message_is_on_the_page_or_in_the_schema(family: str, generator: di
     arrays = {each["message"]: each["array"] for each in VECTORS[family] if f"### {each['message']}:" not in page}
 
     assert {name: each["tag"] for name, each in schema.items()} == {name: array[0] for name, array in arrays.items()}
+
+
+def test_each_field_has_its_index_on_the_page_or_in_the_schema(generator: dict[str, Any]) -> None:
+    page = generator["PAGE"].read_text()
+    schema = {
+        name: each for family in json.loads(generator["SCHEMA"].read_text()).values() for name, each in family.items()
+    }
+    messages = [*typing.get_args(ClientRequest), *typing.get_args(ClientAnswer)]
+    header = {"request": 1, "cluster": 2, "deadline_ms": 3, "bucket": 4, "key": 5}  # The page states these once.
+
+    for kind in [*messages, *generator["parts"](messages)]:
+        if kind.__name__ in schema:
+            indexes = {each["name"]: each["index"] for each in schema[kind.__name__]["fields"]}
+        else:
+            section = re.split(rf"\n### {kind.__name__}\b", page)[1].partition("\n#")[0]
+            indexes = header | {name: int(index) for index, name in re.findall(r"\n\| (\d+) \| `(\w+)`", section)}
+            indexes |= {name: int(index) for name, index in re.findall(r"`(\w+)` \((\d+)\)", section)}
+        expected = {name: index for index, name in enumerate(kind.__struct_fields__, int(kind in messages))}
+
+        assert expected.items() <= indexes.items(), kind.__name__
 
 
 def test_the_vectors_are_up_to_date(generator: dict[str, Any]) -> None:

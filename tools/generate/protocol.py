@@ -6,6 +6,7 @@ import json
 import re
 import typing
 from collections.abc import Iterable, Iterator
+from functools import cache
 from pathlib import Path
 from types import UnionType
 from typing import Any, NamedTuple
@@ -123,18 +124,29 @@ PAGE = ROOT / "docs" / "reference" / "protocol.md"
 MODULES = ("cluster", "statistics", "admin", "diagnostics", "transactions", "client")
 SOURCES = [ROOT / "zdynamo" / "protocol" / f"{name}.py" for name in MODULES]
 # The messages that every client needs. `SCHEMA` describes the others.
-DATA_REQUESTS = (
-    Get, Put, Delete, Touch, Mutate, Modify, GetKeys, WriteKeys, Transact, DescribeCluster, ListKeys, SurveyKeys,
-    GetDigest, PollChanges,
-)  # fmt: skip
-DATA_RESPONSES = (
-    Found, Absent, Done, Mutated, Modified, KeysServed, Transacted, Topology, KeysListed, KeysSurveyed, Vote, Changes,
-)  # fmt: skip
+DATA_REQUESTS = (Get, Put, Delete, Touch, Mutate, Modify, Transact, DescribeCluster, ListKeys, PollChanges)
+DATA_RESPONSES = (Found, Absent, Done, Mutated, Modified, Transacted, Topology, KeysListed, Changes)
 ERROR_RESPONSES = (
     QuorumNotMet, OutcomeUnknown, Overloaded, Refused, ConditionFailed, WrongType, Stale, TransactionFailed,
     IdempotencyKeyReused,
 )  # fmt: skip
 KEY_FIELDS = ["deadline_ms", "bucket", "key"]  # The page describes these fields once, for all requests that share them.
+# It also describes these once, by the named message. A message repeats one only if it has a note of its own.
+COMMON_FIELDS = {
+    "token": Get, "trace": Get, "r": Get, "w": Put, "pr": Get, "pw": Put, "attempt": Delete, "issued_ms": Mutate,
+    "sent_at_ms": Put, "known_layout": Put, "owners_only": Get, "confirms_retries": Put, "has_waited": Found,
+}  # fmt: skip
+AS_IN_COMMON = re.compile(r"(as in `(Get|Put|Mutate|Found)`)?")
+# The parts of the topology that only nodes and the command line use. The page omits them, and `SCHEMA` has them.
+NODE_STRUCTURES = (cluster.BucketDrop, client.AwaitedBucket)
+NODE_FIELDS: dict[type, tuple[str, ...]] = {
+    Addresses: ("peer", "gossip"),
+    MemberRecord: ("version", "generation", "process_id", "started_ms", "weight", "priority"),
+    MemberView: ("phi",),
+    LayoutMember: ("weight", "priority"),
+    ClusterBucket: ("creator", "revision", "earlier_term"),
+    Layout: ("digest", "voter_ids", "amendments", "drops", "placement", "deferred", "has_term_floor", "first_join"),
+}
 COLUMNS = ("Index", "Field", "Type", "Default", "Notes")
 MARKUP = re.compile(r"\[(\w+)\]\(#[\w-]+\)|`")  # A link around the name of a type, or a backtick.
 FIELD_OBJECT = re.compile(r'\{\n +"index".*?\n +\}', re.DOTALL)
@@ -353,20 +365,22 @@ def to_json_value(part: Any) -> Any:
 def blocks() -> dict[str, str]:
     """Render the generated blocks of the protocol reference, by marker name."""
     responses = (*DATA_RESPONSES, *ERROR_RESPONSES)
-    nested = parts((*DATA_REQUESTS, *responses))
+    nested = [kind for kind in parts((*DATA_REQUESTS, *responses)) if kind not in NODE_STRUCTURES]
+    common = [["", f"`{each.name}`", each.kind, each.default, each.meaning] for each in common_fields().values()]
     return {
-        "requests": "\n".join(section(kind, common_fields=2) for kind in DATA_REQUESTS),
-        "responses": "\n".join(section(kind, common_fields=1) for kind in responses),
+        "common fields": "\n".join(table(common)) + "\n",
+        "requests": "\n".join(section(kind, header_fields=2) for kind in DATA_REQUESTS),
+        "responses": "\n".join(section(kind, header_fields=1) for kind in responses),
         "structures": "\n".join(section(kind) for kind in nested),
     }
 
 
 def admin_schema() -> str:
-    """Render the messages and structures that the page omits as JSON, with one field per line."""
+    """Render the messages and structures that the page omits or abridges as JSON, with one field per line."""
     requests = typing.get_args(ClientRequest)
     responses = typing.get_args(ClientAnswer)
     data_messages = (*DATA_REQUESTS, *DATA_RESPONSES, *ERROR_RESPONSES)
-    on_page = {*data_messages, *parts(data_messages)}
+    on_page = {*data_messages, *parts(data_messages)} - {*NODE_STRUCTURES, *NODE_FIELDS}
     families = {"requests": requests, "answers": responses, "structures": parts((*requests, *responses))}
     schema = {
         family: {kind.__name__: schema_of(kind) for kind in kinds if kind not in on_page}
@@ -389,15 +403,38 @@ def schema_of(kind: type) -> dict[str, Any]:
     return {"tag": tag, "description": " ".join((inspect.getdoc(kind) or "").split()), "fields": described}
 
 
-def section(kind: type, common_fields: int = 0) -> str:
-    """Render a struct's fields as a Markdown table, omitting the first `common_fields`, which messages share."""
+def section(kind: type, header_fields: int = 0) -> str:
+    """Render a struct's fields, omitting the first `header_fields`, which all messages have."""
     tag = kind.__struct_config__.tag  # type: ignore[attr-defined]
     title = f"### {kind.__name__}" + (f": {tag}" if tag is not None else "")
-    indexed = list(enumerate(fields(kind), 0 if tag is None else 1))[common_fields:]
-    if common_fields and [field.name for _, field in indexed[: len(KEY_FIELDS)]] == KEY_FIELDS:
+    indexed = list(enumerate(fields(kind), 0 if tag is None else 1))[header_fields:]
+    if header_fields and [field.name for _, field in indexed[: len(KEY_FIELDS)]] == KEY_FIELDS:
         indexed = indexed[len(KEY_FIELDS) :]
-    rows = [[str(index), f"`{field.name}`", field.kind, field.default, field.meaning] for index, field in indexed]
-    return "\n".join([title, "", inspect.getdoc(kind) or "", "", *table(rows)]) + "\n"
+    rows, common = [], []
+    for index, field in indexed:
+        if tag is not None and is_common(field):
+            common.append(f"`{field.name}` ({index})")
+        elif field.name not in NODE_FIELDS.get(kind, ()):
+            rows.append([str(index), f"`{field.name}`", field.kind, field.default, field.meaning])
+    paragraphs = [title, inspect.getdoc(kind)]
+    if rows:
+        paragraphs.append("\n".join(table(rows)))
+    if common:
+        paragraphs.append(f"[Common fields](#common-fields): {', '.join(common)}.")
+    return "\n\n".join(filter(None, paragraphs)) + "\n"
+
+
+@cache
+def common_fields() -> dict[str, Field]:
+    return {name: next(each for each in fields(kind) if each.name == name) for name, kind in COMMON_FIELDS.items()}
+
+
+def is_common(field: Field) -> bool:
+    """Return True if the table of common fields describes a field completely."""
+    common = common_fields().get(field.name)
+    if common is None or (field.kind, field.default) != (common.kind, common.default):
+        return False
+    return field.meaning == common.meaning or bool(AS_IN_COMMON.fullmatch(field.meaning))
 
 
 def table(rows: list[list[str]]) -> list[str]:
@@ -433,6 +470,8 @@ def kind_of(hint: Any) -> str:
         return f"map of {kind_of(inner[0])} to {kind_of(inner[1])}"
     if origin in (typing.Union, UnionType):
         return " or ".join("nil" if item is type(None) else kind_of(item) for item in inner)
+    if hint in NODE_STRUCTURES:
+        return str(hint.__name__)
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         tag = hint.__struct_config__.tag
         return f"[{hint.__name__}](#{hint.__name__.lower()}{'' if tag is None else f'-{tag}'})"

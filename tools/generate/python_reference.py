@@ -20,22 +20,32 @@ from zdynamo.testkit import InProcessCluster
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "python.md"
 WIDTH = 100  # A longer signature has one parameter per line.
 INDEX_MIN = 8  # A class with this many methods starts with an index of them.
-# These items of `Client.get` and `Client.put` are described once. A method repeats one only if its text differs.
-COMMON = ("key", "bucket", "r", "w", "pr", "pw", "resolver", "ttl_ms", "deadline_ms", "RequestError")
-REPEATED_MIN = 18  # A description of this many words appears once, and later methods link to it.
+# The page describes these items once, as the named method of `Client` does. A method repeats one only if it differs.
+COMMON = {
+    "key": "get", "value": "put", "bucket": "get", "r": "get", "w": "put", "pr": "get", "pw": "put", "resolver": "get",
+    "ttl_ms": "put", "deadline_ms": "get", "return_exceptions": "get_many", "RequestError": "get", "Malformed": "get",
+}  # fmt: skip
+LINEARIZABLE_ITEMS = ("- `bucket`: The name of a linearizable bucket.", "- `Refused`: The bucket is not linearizable.")
+LINEARIZABLE_NOTE = "**Needs a linearizable bucket.**"
+REPEATED_MIN = 14  # A description of this many words appears once, and later methods link to it.
 SECTION = re.compile(r"^(Args|Attributes|Example|Raises|Returns|Yields):\n((?:\n*    .*)+)", re.MULTILINE)
 ITEM = re.compile(r"^(\S[^:\n]*): ", re.MULTILINE)
 LIST_ITEM = re.compile(r"^(- `\w+`: ).*", re.MULTILINE)
 DEFAULT = re.compile(r" Defaults to [^.]+\.$")
 # The page states these references once for each asynchronous class, instead of in every method.
 SEE_NAMESAKE = re.compile(r" See `Client\.\w+` for the arguments and errors\.")
-LIKE_NAMESAKE = re.compile(r"[^.]+, like `Lock\.\w+`\.")
+LIKE_NAMESAKE = re.compile(r"[^.]+, like `\w+\.\w+`\.")
+# The table of exceptions replaces these parts of docstrings.
+CLIENT_ERRORS = re.compile(r"A failed request raises a subclass .*?raises TypeError\.\n\n", re.DOTALL)
+SEE_CLIENT_ERRORS = " `Client` lists the subclasses."
+WRONG_TYPE = re.compile(r"- `TypeError`: [\w ]+ has the wrong type\. Nothing is sent\.")
+BARE_CALL = re.compile(r"(print\()?(client|tx)\.\w+\(.*\)")  # Such an example adds nothing to the signature.
 
 HEAD = """\
 # Python API
 
-This page is generated from the docstrings, which `help(zdynamo.Client)` also shows. For an introduction, see the
-[Python guide](../guide/python.md).
+This page is generated from the docstrings, which `help(zdynamo.Client)` shows with more examples. For an
+introduction, see the [Python guide](../guide/python.md).
 
 [Clients](#clients) | [Results](#results) | [Transactions](#transactions) | [Locks](#locks) | [Watches](#watches) |
 [Exceptions](#exceptions) | [Merge functions](#merge-functions) | [Test fixtures](#test-fixtures) |
@@ -57,7 +67,9 @@ COMMON_INTRODUCTION = """\
 ## Common arguments and errors
 
 These types, descriptions and defaults apply unless a method gives its own. Any call that sends a request can raise
-`RequestError`."""
+a [`RequestError`](#exceptions), and reading a value that cannot be decoded, or does not fit the handle's type, raises
+`Malformed`. A method that needs a linearizable bucket raises `Refused` in any other. An argument of the wrong type
+raises `TypeError`, and nothing is sent."""
 RESULTS = (
     "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md).\n"
     "The entries of `slowlog` have the [fields of its JSON output](cli-output.md#json-output)."
@@ -120,7 +132,7 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
 
 def markdown() -> str:
     """Render the reference page."""
-    common = "\n".join(common_items())
+    common = "\n".join(item for name, item in zip(COMMON, common_items(), strict=True) if name.islower())
     for name, kind in common_types().items():
         common = common.replace(f"- `{name}`:", f"- `{name}` (`{kind}`):")
     blocks = [HEAD, COMMON_INTRODUCTION, common]
@@ -141,19 +153,19 @@ def markdown() -> str:
 @cache
 def common_items() -> list[str]:
     """Return the Markdown list items of the names in `COMMON`."""
-    text = "\n\n".join(inspect.getdoc(method) or "" for method in (zdynamo.Client.put, zdynamo.Client.get))
-    described: dict[str, str] = {}
-    for title, body in SECTION.findall(text):
-        if title in ("Args", "Raises"):
-            described |= list_items(body)
-    return [described[name] for name in COMMON]
+    items = []
+    for name, method in COMMON.items():
+        sections = dict(SECTION.findall(inspect.getdoc(getattr(zdynamo.Client, method)) or ""))
+        items.append(list_items(sections["Args" if name.islower() else "Raises"])[name])
+    return items
 
 
 @cache
 def common_types() -> dict[str, str]:
     """Return the types of the parameters in `COMMON`, by name."""
-    types = parameter_types(zdynamo.Client.put) | parameter_types(zdynamo.Client.get)
-    return {name: types[name] for name in COMMON if name in types}
+    return {
+        name: parameter_types(getattr(zdynamo.Client, each))[name] for name, each in COMMON.items() if name.islower()
+    }
 
 
 def exception_table() -> str:
@@ -182,8 +194,9 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
         yield f"These methods take the arguments of their namesakes, and return a future: {', '.join(futures)}."
     methods = {name: each for name, each in methods.items() if not name.startswith("submit_")}
     if coroutines := [name for name, each in methods.items() if LIKE_NAMESAKE.fullmatch(docstring(each))]:
-        links = [f"[`{name}`](#lock{name})" for name in coroutines]
-        yield f"**Methods as in `Lock`, but coroutines:** {', '.join(links)}."
+        twin = kind.__name__.removeprefix("Async")
+        links = [f"[`{name}`](#{twin.lower()}{name})" for name in coroutines]
+        yield f"**Methods as in `{twin}`, but coroutines:** {', '.join(links)}."
         methods = {name: each for name, each in methods.items() if name not in coroutines}
     if kind is testkit.SimulatedCluster:
         shared = [name for name, each in methods.items() if is_like_in_process(name, each)]
@@ -307,16 +320,22 @@ def annotation(node: ast.expr | None) -> str:
 
 def docstring(documented: Any) -> str:
     """Convert a docstring with Google-style sections to Markdown."""
-    text = SECTION.sub(lambda match: section(match[1], match[2]), inspect.cleandoc(documented.__doc__ or ""))
+    text = CLIENT_ERRORS.sub("", inspect.cleandoc(documented.__doc__ or ""))
+    needs_linearizable = LINEARIZABLE_ITEMS[1].replace("`", "").removeprefix("- ") in text
+    text = SECTION.sub(lambda match: section(match[1], match[2]), text)
+    if needs_linearizable:
+        text = text.replace("\n\n", f" {LINEARIZABLE_NOTE}\n\n", 1)
     return re.sub(r"\n{3,}(?=\*\*)", "\n\n", text).rstrip()  # A section with only common items leaves a gap.
 
 
 def section(title: str, body: str) -> str:
     if title == "Example":
-        return f"**Example:**\n\n{code(body)}"
+        return "" if BARE_CALL.fullmatch(body.strip()) else f"**Example:**\n\n{code(body)}"
     if title in ("Returns", "Yields"):
         return f"**{title}:** {one_line(body)}"
-    items = [omit_default(name, item) for name, item in list_items(body).items() if item not in common_items()]
+    stated = (*common_items(), *LINEARIZABLE_ITEMS)
+    items = [omit_default(name, item) for name, item in list_items(body).items() if item not in stated]
+    items = [item.removesuffix(SEE_CLIENT_ERRORS) for item in items if not WRONG_TYPE.fullmatch(item)]
     if not items:
         return ""
     return "\n".join([f"**{'Arguments' if title == 'Args' else title}:**\n", *items])

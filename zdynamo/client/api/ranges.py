@@ -89,7 +89,7 @@ def range(
     Raises:
         InvalidArgument: The prefix has no slash, or a bound is outside the group.
         Refused: The bucket is not grouped.
-        RequestError: A request failed. `Client` lists the subclasses.
+        RequestError: The request failed. `Client` lists the subclasses.
         MalformedRange: A stored value cannot be decoded, or does not fit the handle's type. The message names its key,
             and `.page` has the other keys and the cursor.
 

@@ -9,6 +9,14 @@ so the rules for failures exist only for those (`attempts.py`):
     The connection breaks, or failover is due    Continues as the call whose first attempt is unanswered
 
 In the last two cases, the call keeps the key's request ID and the chunk's times, so that no write is applied twice.
+
+From feature level 7 on, a batch uses chunks for `BATCH_MIN` or more writes, and for more gets than the client reads
+directly. Requests with a quorum, a sampled trace or a large value are sent alone. So are writes with a condition in an
+ordinary bucket, and with a context in a linearizable one. A chunk is sent again only if its node has rejected it as a
+whole.
+
+In an ordinary bucket, chunks of gets go to the least busy owner, so a stalled node collects few of them. So do chunks
+of puts, if the bucket is `lww` or the batch has 64 keys or more. All other chunks go to the first owner of their keys.
 """
 
 from collections import defaultdict

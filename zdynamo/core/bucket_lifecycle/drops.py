@@ -10,6 +10,10 @@ drop a later bucket of the same name.
 
 Likewise, a write names the newest layout of its client, and is refused unless that layout follows the drop. Every
 member has had the last layout that lists the drop. It need not store that number: no attempt outlasts a connection.
+
+A linearizable bucket becomes active with the members' highest promise as its `earlier_term`. That activation sets the
+layout's `has_term_floor`, and the next drop of a linearizable bucket clears it. While it is set, a new bucket inherits
+the floor and ends no term. Clearing it is always safe.
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,8 @@
 """Serves the chunks of ordinary buckets. Each key becomes the request that it stands for, and takes the usual path.
 
 Such a chunk saves the admission and the response of each key. It is answered once its last key has a result.
+
+Deletes and retried puts read first, and share one batch for that read and another for the write.
 """
 
 from collections.abc import Callable, Sequence

@@ -8,6 +8,8 @@ that releases its key. It is also submitted again at each timeout, because anoth
 
 A key is *blocked* if its intent has outlasted a request to resolve it, as during an outage of the record's partition.
 The commands of blocked keys are shed early, so that they leave most of the admission limits to other keys.
+
+After a Release, the waiting single calls run first, and then the oldest Hold, all in the same write.
 """
 
 from collections.abc import Callable

@@ -10,6 +10,9 @@ Keys are committed together with their writes, and are grouped into *segments*. 
 - A request of this node is in progress, so a replica's mark for it may not be saved yet.
 
 Neither reason is stored, so the segments of an earlier process await every peer.
+
+A start therefore fetches only the last moments before a crash, regardless of the size of the store or the length of the
+outage.
 """
 
 from collections.abc import Container, Mapping

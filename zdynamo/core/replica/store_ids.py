@@ -5,6 +5,9 @@ that returns has all of its own writes: the marks are those of the empty store, 
 
 A `Hello` announces the sender's store ID together with the first mark of its process. The peer returns the ID that
 belongs to the mark that it has heard. A process of 0.13 announces none, so its marks identify no store.
+
+A copied, restored or salvaged store takes a new ID, so that its original can return. It keeps the original's ID and
+marks, for a member that returns later.
 """
 
 from msgspec import Struct

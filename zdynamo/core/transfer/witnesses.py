@@ -11,6 +11,14 @@ A node *waits* as it does after a start: it serves no request, casts no vote and
   peer that has stayed in contact confirms it. That peer would have heard a mark from after the snapshot.
 
 A peer that has not responded for `WAIT_MS` is not waited for. Its journal is still fetched later.
+
+A peer sends its journal without waiting for an fsync, and also while it recovers, unless it has quarantined the
+records.
+
+A node that has lost all its connections gives up its terms and draws a new actor, so that it repeats no stamp or dot.
+It draws another actor when it reconnects, because a snapshot can date from the time without connections. Its wait fails
+the reads in progress. A resumed process repeats its marks, so it reports none to a peer before it has fetched that
+peer's journal.
 """
 
 from collections.abc import Callable
