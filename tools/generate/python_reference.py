@@ -101,7 +101,7 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
         ],
     ),
     "Locks": (
-        "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/linearizable.md#locks) has examples.",
+        "`AsyncLock` has the attributes of `Lock`. The [guide](../guide/locks.md) has examples.",
         [zdynamo.Lock, zdynamo.AsyncLock, zdynamo.LockHolder],
     ),
     "Watches": (
