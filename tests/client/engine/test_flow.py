@@ -60,6 +60,39 @@ def test_the_window_of_chunks_grows_on_slow_disks_after_a_fast_call():
     assert cluster.now_ms <= 0.6 * 12_000 / CHUNKS_WINDOW * cluster.fsync_ms
 
 
+@pytest.mark.parametrize(
+    ("distance_ms", "fsync_ms"), [(1, 45), pytest.param(1, 80, marks=slow), pytest.param(20, 25, marks=slow)]
+)
+def test_the_window_of_chunks_doubles_while_the_nodes_have_spare_capacity(distance_ms, fsync_ms):
+    cluster = Cluster(200_000, distance_ms=distance_ms)
+    cluster.successes([cluster.put()])
+    cluster.fsync_ms = fsync_ms
+
+    assert cluster.successes(put_many(cluster, KEYS * 3)) == 9_000
+    assert cluster.now_ms <= 8 * (distance_ms + fsync_ms)  # `CHUNKS_WINDOW` would need 12 round trips.
+
+
+@slow
+def test_the_window_of_chunks_grows_if_the_disks_become_slow_during_a_batch():
+    cluster = Cluster(100_000)
+    batch = put_many(cluster, KEYS * 10)
+    cluster.run(30)
+    cluster.fsync_ms = 45
+
+    assert cluster.successes(batch) == 30_000
+    assert cluster.now_ms <= 800  # `CHUNKS_WINDOW` would need twice as long.
+
+
+def test_the_window_of_chunks_shrinks_if_the_disks_become_fast():
+    cluster = Cluster(20_000)
+    cluster.fsync_ms = 100
+    cluster.successes(put_many(cluster, KEYS[:512]))
+    cluster.fsync_ms = 0
+
+    assert cluster.successes(put_many(cluster, KEYS * 2)) == 6_000
+    assert cluster.longest_backlog_ms <= 2.3 * CHUNKS_WINDOW * 1000 / 20_000
+
+
 @pytest.mark.parametrize("per_s", [10_000, 20_000])
 def test_the_window_of_chunks_stays_short_on_busy_nodes_after_a_fast_call(per_s):
     cluster = Cluster(per_s)

@@ -10,8 +10,9 @@ size is the throughput times the acceptable latency. The rules are:
 3. The window grows until its latency is twice that of a standard window, judged by the faster of two rounds.
 4. It shrinks if calls queue for a quarter of their time to spare, so that many clients meet their deadlines.
 5. A call that takes much longer than the others is waiting for a fault, and gives up its place.
-6. Chunks cost the client so little that their whole window queues at the nodes, ahead of other clients' calls. They
-   are batches already, so they exceed `CHUNKS_WINDOW` only as far as a long round trip or a slow disk requires.
+6. Chunks cost the client so little that their whole window queues at the nodes, ahead of other clients' calls. For
+   them, rule 3 starts only after two standard windows of such chunks, and allows no further queueing. These rounds
+   distinguish busy nodes from a slow link or disk. A window that may grow is rounded up to `CHUNKS_WINDOW`.
 
 Chunks, large values and ranges count as several calls. The size of a range is estimated from recent pages, so after
 many small pages, one window of large pages can start together.
@@ -37,6 +38,7 @@ PRESUMED_WINDOW_MAX = 2_000  # The default of `limits.requests_max`.
 QUEUEING_SHARE = 1 / 4  # The part of its deadline for which a call may queue at the nodes.
 BATCHING_MS = 30  # Further acceptable queueing, because nodes serve a larger batch at a lower cost per call.
 STALLED_MS = 100  # A call gives up its place after this time plus twice the latency of other calls.
+UNMEASURED = (0.0, 0.0)
 
 SERVED = SUCCESS_RESPONSES | {ConditionFailed}
 UNSERVED = frozenset({DeadlinePassed, OutcomeUnknown, Overloaded, QuorumNotMet})
@@ -70,6 +72,7 @@ class Window:
         self._fastest_ms = inf  # The latency of the fastest round.
         self._standard_size: float = WINDOW  # Larger if even a light load has a long round trip.
         self._standard_ms = inf  # The latency with about a standard window or less.
+        self._chunk_rounds_ms: dict[type, tuple[float, float]] = {}  # The last two standard windows, by request type.
         self._unloaded_ms = inf  # The latency with the smallest window.
         self._patience_ms = STALLED_MS  # The latency of the last call. It grows while no call is served.
         self._calls: dict[Call[Any], int] = {}  # The load when each call started, oldest first.
@@ -108,7 +111,7 @@ class Window:
         self.load -= weight
         if totals.finished and (totals.finished >= totals.load or not self.load):
             self._round = Round(began_at_ms=now_ms)
-            self._resize(totals, totals.latency_ms(now_ms), has_chunks=type(call) is Chunk)
+            self._resize(totals, totals.latency_ms(now_ms), type(call.request) if type(call) is Chunk else None)
 
     def release_stalled(self, now_ms: int) -> None:
         """Free the places of stalled calls. While no call is served, each release takes twice as long as the last."""
@@ -118,12 +121,12 @@ class Window:
             self.load -= call.weight
             self._patience_ms = stalled_ms
 
-    def _resize(self, totals: Round, latency_ms: float, *, has_chunks: bool) -> None:
+    def _resize(self, totals: Round, latency_ms: float, chunk_type: type | None) -> None:
         load = totals.load
         served = totals.finished - totals.unserved
         self.deadline_ms = totals.deadlines_ms / totals.finished
         if served > totals.finished / 2:
-            self._update_baselines(load, latency_ms, has_chunks=has_chunks)
+            self._update_baselines(load, latency_ms, chunk_type)
         self.latency_ms = latency_ms
         self._fastest_ms = min(self._fastest_ms, latency_ms)
         round_trip_ms = max(self._fastest_ms, min(latency_ms, self._health.distance_ms))
@@ -134,11 +137,14 @@ class Window:
             return
         self._standard_size = min(self._standard_size, presumed_size)
         calls_per_ms = load / latency_ms * served / totals.finished
-        doubled_ms = 2 * min(self._standard_ms, latency_ms)
-        if has_chunks:
-            acceptable_ms = max(BATCHING_MS, doubled_ms - BATCHING_MS)
-            by_queueing = max(CHUNKS_WINDOW, self._standard_size, calls_per_ms * acceptable_ms)
+        if chunk_type:
+            standard_ms = min(*self._chunk_rounds_ms.get(chunk_type, UNMEASURED), latency_ms)
+            # Busy nodes spend the whole latency on the standard window itself, so that part is not doubled.
+            size = calls_per_ms * 2 * standard_ms - WINDOW
+            # If the latency is unmeasured or far too low, the standard window measures it.
+            by_queueing = max(self._standard_size, max(CHUNKS_WINDOW, size) if size > 0 else 0)
         else:
+            doubled_ms = 2 * min(self._standard_ms, latency_ms)
             by_queueing = max(self._standard_size, calls_per_ms * (doubled_ms + BATCHING_MS))
         if by_queueing > load:  # The round has not shown that a larger window would queue.
             by_queueing = max(by_queueing, self.size)
@@ -147,11 +153,13 @@ class Window:
         halved = min(load, self.size) / 2  # One bad round may be only a pause.
         self.size = max(WINDOW_MIN, halved, min(by_queueing, by_deadline))
 
-    def _update_baselines(self, load: int, latency_ms: float, *, has_chunks: bool) -> None:
+    def _update_baselines(self, load: int, latency_ms: float, chunk_type: type | None) -> None:
         """Lower a baseline at any load, but raise it only at its own, to which the window shrinks if it is too low."""
         if load <= self._standard_size + WINDOW_MIN or latency_ms < self._standard_ms:
             self._standard_ms = min(latency_ms, self.latency_ms or inf)
-        elif has_chunks and min(load, self.size) <= CHUNKS_WINDOW:  # It shrinks no further, and includes some queueing.
-            self._standard_ms = max(self._standard_ms, min(latency_ms, self.latency_ms) - BATCHING_MS)
+        if chunk_type and load >= 3 / 4 * WINDOW:  # Chunks fill a window only approximately.
+            rounds_ms = self._chunk_rounds_ms.get(chunk_type, UNMEASURED)
+            if load <= 5 / 4 * self._standard_size or latency_ms < min(rounds_ms):
+                self._chunk_rounds_ms[chunk_type] = rounds_ms[1], latency_ms
         if min(load, self.size) <= WINDOW_MIN or latency_ms < self._unloaded_ms:
             self._unloaded_ms = latency_ms
