@@ -109,8 +109,8 @@ SECTIONS: dict[str, tuple[str, list[Any]]] = {
         [zdynamo.Watch, zdynamo.AsyncWatch, zdynamo.WatchEvent, zdynamo.KeyEvent, zdynamo.StatusEvent],
     ),
     "Exceptions": (
-        "Import these from `zdynamo.errors`. Troubleshooting gives their\n"
-        "[remedies](../operations/troubleshooting.md#python-exceptions).",
+        "Import these from `zdynamo.errors`. The guide states\n"
+        "[which to retry](../guide/python.md#deadlines-and-errors).",
         [errors],
     ),
     "Merge functions": (

@@ -7,6 +7,7 @@ expiry time of any version with a common origin. The put's coordinator takes no 
 
 That step has the effect of a touch, so replicas still converge by the laws of `merge`. It needs a copy that has the
 extension: once a write with its own TTL has replaced the extended value everywhere, a concurrent sibling is too late.
+As a part of `merge`, it would be associative only if a record remembered every extension, or could revoke one.
 """
 
 from collections.abc import Iterable
