@@ -13,6 +13,39 @@ from zdynamo.cli.main import SECTIONS, app
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "cli.md"
 GUIDE = PAGE.parents[1] / "guide" / "cli.md"
+# A link to a command's procedure replaces its examples.
+PROCEDURES = {
+    "range": "guide/ranges.md#command-line-and-http",
+    "load": "guide/loading.md",
+    "import": "guide/redis-migration.md",
+    "bucket create": "guide/buckets.md#create-and-change-buckets",
+    "bucket set": "guide/buckets.md#create-and-change-buckets",
+    "bucket recover": "operations/recovery.md#accept-a-loss",
+    "transact": "guide/cli.md#change-a-key-atomically",
+    "lock": "guide/cli.md#running-a-command-under-a-lock",
+    "status": "operations/monitoring.md#cluster-status",
+    "top": "operations/monitoring.md#busiest-keys-and-clients",
+    "health": "operations/monitoring.md#health",
+    "slowlog": "operations/monitoring.md#slow-requests",
+    "leave": "operations/scale-and-replace.md#decommission-a-node",
+    "remove": "operations/scale-and-replace.md#remove-a-failed-node",
+    "plan": "operations/scale-and-replace.md#add-a-node",
+    "safe": "operations/deploy.md#rolling-restart",
+    "placement": "operations/scale-and-replace.md#placement",
+    "backup": "operations/backup.md",
+    "restore": "operations/recovery.md#all-disks-are-lost",
+    "repair": "operations/disk-damage.md#verify-and-repair-replicas",
+    "compact": "operations/data-size.md#reclaim-disk-space",
+    "upgrade finalize": "operations/upgrade.md#finalize",
+    "keygen": "operations/security.md#enable-security",
+    "token": "operations/security.md#tokens",
+    "playground": "learn/playground.md",
+    "simulate": "design/verification.md#run-a-seed",
+}
+# Their procedures have every fact of the help text, so the page shows only the summary and the options.
+SUMMARIZED = ("load", "import", "bucket create", "bucket recover", "transact", "lock", "placement", "restore")
+ALL_FAULTS = re.compile(r"(?<=Default: all )of kill, .*\.$")
+FAULTS_LINK = "[faults](../../zdynamo/simulation/README.md#faults)."
 COMMON_MIN = 3  # An option that is identical in this many commands is described once.
 BORROWED_WORDS_MIN = 12  # A command links to an earlier one if that saves this many words of descriptions.
 USUAL = ("`--node`", "`--timeout-ms`", "`--json`")  # A command that accepts all of these does not name them.
@@ -112,7 +145,8 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
     is_group = hasattr(command, "commands")  # Its subcommands follow, with their usage and examples.
     if usage and not is_group:
         yield f"```\nzdynamo {name} {re.sub('[{}]', '', usage)}\n```"
-    yield from (prose(paragraph) for paragraph in paragraphs if not paragraph.startswith(EXAMPLE))
+    described = paragraphs[:1] if name in SUMMARIZED else paragraphs
+    yield from (prose(paragraph) for paragraph in described if not paragraph.startswith(EXAMPLE))
     own = [option for option in options(command) if not common_name(option, common)]
     lender = max(tables, key=lambda earlier: len(set(own) & set(tables[earlier])), default="")
     borrowed = [option for option in own if option in tables.get(lender, [])]
@@ -129,7 +163,9 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
     if shared := [listed for listed in names_of_common if listed and listed not in implied]:
         yield f"[Common options](#common-options): {', '.join(shared)}."
     examples = [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]
-    if not is_group and examples != [f"zdynamo {name}"]:
+    if name in PROCEDURES:
+        yield f"See the [guide](../{PROCEDURES[name]})."
+    elif not is_group and examples != [f"zdynamo {name}"]:
         yield from example_blocks(name, examples)
 
 
@@ -169,8 +205,8 @@ def table(listed: list[Option]) -> str:
 
 
 def prose(text: str) -> str:
-    """Convert help text to Markdown: spell out ranges, format options as code, and escape asterisks."""
-    text = RANGE.sub(r"from \1 to \2", text).replace("x>=", "at least ")
+    """Convert help text to Markdown: link the faults, spell out ranges, format options, and escape asterisks."""
+    text = RANGE.sub(r"from \1 to \2", ALL_FAULTS.sub(FAULTS_LINK, text)).replace("x>=", "at least ")
     return MARKUP.sub(lambda match: match[1] or (f"`{match[2]}`" if match[2] else "\\*"), text)
 
 

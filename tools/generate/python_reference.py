@@ -19,7 +19,6 @@ from zdynamo.testkit import InProcessCluster
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "reference" / "python.md"
 WIDTH = 100  # A longer signature has one parameter per line.
-INDEX_MIN = 8  # A class with this many methods starts with an index of them.
 # The page describes these items once, as the named method of `Client` does. A method repeats one only if it differs.
 COMMON = {
     "key": "get", "value": "put", "bucket": "get", "r": "get", "w": "put", "pr": "get", "pw": "put", "resolver": "get",
@@ -38,8 +37,20 @@ LIKE_NAMESAKE = re.compile(r"[^.]+, like `\w+\.\w+`\.")
 # The table of exceptions replaces these parts of docstrings.
 CLIENT_ERRORS = re.compile(r"A failed request raises a subclass .*?raises TypeError\.\n\n", re.DOTALL)
 SEE_CLIENT_ERRORS = " `Client` lists the subclasses."
-WRONG_TYPE = re.compile(r"- `TypeError`: [\w ]+ has the wrong type\. Nothing is sent\.")
-BARE_CALL = re.compile(r"(print\()?(client|tx)\.\w+\(.*\)")  # Such an example adds nothing to the signature.
+MISUSE = re.compile(r"- `(TypeError|ValueError)`: .*")  # The introduction covers these, whose messages name the mistake.
+EXAMPLE = re.compile(r"\*\*Example:\*\*\n\n```python\n.*?```", re.DOTALL)
+# A link to the guide replaces the examples of these methods of `Client`.
+GUIDES = {
+    "get": "python.md#put-and-get",
+    "compare_and_set": "python.md#update",
+    "increment": "linearizable.md#increments-and-appends",
+    "get_many": "transactions.md#read-one-moment",
+    "transact": "transactions.md",
+    "run_transaction": "transactions.md#write-what-depends-on-reads",
+    "lock": "locks.md",
+    "watch": "watch.md",
+    "bucket": "typed.md",
+}
 
 HEAD = """\
 # Python API
@@ -69,7 +80,8 @@ COMMON_INTRODUCTION = """\
 These types, descriptions and defaults apply unless a method gives its own. Any call that sends a request can raise
 a [`RequestError`](#exceptions), and reading a value that cannot be decoded, or does not fit the handle's type, raises
 `Malformed`. A method that needs a linearizable bucket raises `Refused` in any other. An argument of the wrong type
-raises `TypeError`, and nothing is sent."""
+raises `TypeError`, and so does a value that cannot be stored. Malformed or contradictory arguments, such as two
+conditions or two TTLs, raise `ValueError` unless a method names another exception. Nothing is then sent."""
 RESULTS = (
     "`explain`, `topology`, `members` and `node_status` return messages of the [client protocol](protocol.md).\n"
     "The entries of `slowlog` have the [fields of its JSON output](cli-output.md#json-output)."
@@ -181,7 +193,7 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
     """Yield the documentation of a class and of its members that are not in `rendered`, and add those members."""
     members = {name: each for name, each in members_of(kind).items() if inspect.unwrap(each) not in rendered}
     rendered.update(map(inspect.unwrap, members.values()))
-    yield from (f"### {kind.__name__}", docstring(kind), fields(kind))
+    yield from (f"### {kind.__name__}", *description_and_fields(kind))
     if constructor := members.pop("__init__", None):
         yield from (signature(kind.__name__, constructor), docstring(constructor))
 
@@ -203,14 +215,14 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
         links = [f"[`{name}`](#inprocesscluster{name})" for name in shared]
         yield f"**Methods as in `InProcessCluster`:** {', '.join(links)}."
         methods = {name: each for name, each in methods.items() if name not in shared}
-    if len(methods) >= INDEX_MIN:
-        links = [f"[`{name}`](#{kind.__name__.lower()}{name})" for name in methods]
-        yield f"**Methods:** {', '.join(links)}."
     for name, method in methods.items():
         title = f"{kind.__name__}.{name}"
         yield f"#### {title}"
         yield signature(name, method, is_abridged=kind is zdynamo.AsyncClient and has_client_parameters(name, method))
-        yield link_repeated(SEE_NAMESAKE.sub("", docstring(method)), title, homes)
+        text = SEE_NAMESAKE.sub("", docstring(method))
+        if kind is zdynamo.Client and name in GUIDES:
+            text = EXAMPLE.sub(f"See the [guide](../guide/{GUIDES[name]}).", text)
+        yield link_repeated(text, title, homes)
 
 
 def is_like_in_process(name: str, method: Any) -> bool:
@@ -250,6 +262,20 @@ def members_of(kind: Any) -> dict[str, Any]:
             if is_public and (inspect.isfunction(member) or isinstance(member, property | cached_property)):
                 members.setdefault(name, member)
     return members
+
+
+def description_and_fields(kind: Any) -> tuple[str, str]:
+    """Return a class's docstring and fields. If the docstring lists all fields, that list has their types instead."""
+    text = docstring(kind)
+    statements = [each for each in definition(inspect.getsource(kind)).body if isinstance(each, ast.AnnAssign)]
+    if not statements or not all(f"- `{ast.unparse(each.target)}`:" in text for each in statements):
+        return text, fields(kind)
+    for each in statements:
+        name = ast.unparse(each.target)
+        default = getattr(kind, name, None)
+        shown = f" = {default!r}" if isinstance(default, int | float | str) else ""
+        text = text.replace(f"- `{name}`:", f"- `{name}` (`{annotation(each.annotation)}{shown}`):")
+    return text, ""
 
 
 def fields(kind: Any) -> str:
@@ -330,12 +356,13 @@ def docstring(documented: Any) -> str:
 
 def section(title: str, body: str) -> str:
     if title == "Example":
-        return "" if BARE_CALL.fullmatch(body.strip()) else f"**Example:**\n\n{code(body)}"
+        is_one_call = "\n" not in body.strip()  # Such an example adds little to the signature.
+        return "" if is_one_call else f"**Example:**\n\n{code(body)}"
     if title in ("Returns", "Yields"):
         return f"**{title}:** {one_line(body)}"
     stated = (*common_items(), *LINEARIZABLE_ITEMS)
     items = [omit_default(name, item) for name, item in list_items(body).items() if item not in stated]
-    items = [item.removesuffix(SEE_CLIENT_ERRORS) for item in items if not WRONG_TYPE.fullmatch(item)]
+    items = [item.removesuffix(SEE_CLIENT_ERRORS) for item in items if not MISUSE.fullmatch(item)]
     if not items:
         return ""
     return "\n".join([f"**{'Arguments' if title == 'Args' else title}:**\n", *items])
