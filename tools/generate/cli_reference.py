@@ -42,8 +42,11 @@ PROCEDURES = {
     "playground": "learn/playground.md",
     "simulate": "design/verification.md#run-a-seed",
 }
-# Their procedures have every fact of the help text, so the page shows only the summary and the options.
-SUMMARIZED = ("load", "import", "bucket create", "bucket recover", "transact", "lock", "placement", "restore")
+# Other pages have the facts of these commands' help texts, so this one shows only the summary and the options.
+SUMMARIZED = (
+    "load", "import", "bucket create", "bucket recover", "increment", "append", "transact", "lock", "counter", "map",
+    "placement", "restore", "upgrade finalize", "keygen", "token", "playground", "simulate",
+)  # fmt: skip
 ALL_FAULTS = re.compile(r"(?<=Default: all )of kill, .*\.$")
 FAULTS_LINK = "[faults](../../zdynamo/simulation/README.md#faults)."
 COMMON_MIN = 3  # An option that is identical in this many commands is described once.
@@ -62,8 +65,8 @@ USUAL_RANGES = {"x>=0", "0<=x<=65535", f"0<=x<={2**63 - 1}", f"{-(2**63)}<=x<={2
 HEAD = """\
 # Commands
 
-This page is generated from `zdynamo COMMAND --help`. [Command output](cli-output.md) lists the exit codes and JSON
-fields. `zdynamo --version` prints the release."""
+This page is generated from `zdynamo COMMAND --help`, and links to the guides for longer descriptions.
+[Command output](cli-output.md) lists the exit codes and JSON fields. `zdynamo --version` prints the release."""
 
 CONVENTIONS = """\
 A usage line omits the options, and has optional arguments in brackets. Ports are from 0 to 65535, amounts and versions

@@ -36,7 +36,8 @@ SEE_NAMESAKE = re.compile(r" See `Client\.\w+` for the arguments and errors\.")
 LIKE_NAMESAKE = re.compile(r"[^.]+, like `\w+\.\w+`\.")
 # The table of exceptions replaces these parts of docstrings.
 CLIENT_ERRORS = re.compile(r"A failed request raises a subclass .*?raises TypeError\.\n\n", re.DOTALL)
-SEE_CLIENT_ERRORS = " `Client` lists the subclasses."
+SEE_OTHER_ARGUMENTS = re.compile(r" The other arguments are the same as for `(get|put|delete)`\.")  # All are common.
+SEE_CLIENT_ERRORS =  " `Client` lists the subclasses."
 MISUSE = re.compile(r"- `(TypeError|ValueError)`: .*")  # The introduction covers these, whose messages name the mistake.
 EXAMPLE = re.compile(r"\*\*Example:\*\*\n\n```python\n.*?```", re.DOTALL)
 # A link to the guide replaces the examples of these methods of `Client`.
@@ -219,7 +220,7 @@ def class_blocks(kind: Any, rendered: set[object], homes: dict[str, str]) -> Ite
         title = f"{kind.__name__}.{name}"
         yield f"#### {title}"
         yield signature(name, method, is_abridged=kind is zdynamo.AsyncClient and has_client_parameters(name, method))
-        text = SEE_NAMESAKE.sub("", docstring(method))
+        text = SEE_OTHER_ARGUMENTS.sub("", SEE_NAMESAKE.sub("", docstring(method)))
         if kind is zdynamo.Client and name in GUIDES:
             text = EXAMPLE.sub(f"See the [guide](../guide/{GUIDES[name]}).", text)
         yield link_repeated(text, title, homes)
