@@ -44,8 +44,9 @@ PROCEDURES = {
 }
 # Other pages have the facts of these commands' help texts, so this one shows only the summary and the options.
 SUMMARIZED = (
-    "load", "import", "bucket create", "bucket recover", "increment", "append", "transact", "lock", "counter", "map",
-    "placement", "restore", "upgrade finalize", "keygen", "token", "playground", "simulate",
+    "load", "import", "bucket create", "bucket set", "bucket recover", "increment", "append", "transact", "lock",
+    "counter", "set", "map", "slowlog", "placement", "restore", "upgrade finalize", "keygen", "token", "playground",
+    "simulate",
 )  # fmt: skip
 ALL_FAULTS = re.compile(r"(?<=Default: all )of kill, .*\.$")
 FAULTS_LINK = "[faults](../../zdynamo/simulation/README.md#faults)."
@@ -53,6 +54,7 @@ COMMON_MIN = 3  # An option that is identical in this many commands is described
 BORROWED_WORDS_MIN = 12  # A command links to an earlier one if that saves this many words of descriptions.
 USUAL = ("`--node`", "`--timeout-ms`", "`--json`")  # A command that accepts all of these does not name them.
 EXAMPLE = "Example: "
+USAGE_ONLY = re.compile(r"zdynamo [a-z ]+( --(json|node \S+))?")  # Such an example adds nothing to the usage line.
 ALTERNATIVE = re.compile(r"; ([a-z ]+): ")  # As in "zdynamo status; for one node: zdynamo status b".
 MARKUP = re.compile(r"(`[^`]*`)|(?<![\w-])(--[a-z][a-z-]*)|\*")
 FLAG = re.compile(r"--[a-z][a-z-]*")
@@ -166,9 +168,10 @@ def command_blocks(name: str, command: Any, common: list[Option], tables: dict[s
     if shared := [listed for listed in names_of_common if listed and listed not in implied]:
         yield f"[Common options](#common-options): {', '.join(shared)}."
     examples = [paragraph.removeprefix(EXAMPLE) for paragraph in paragraphs if paragraph.startswith(EXAMPLE)]
+    examples = [each for each in examples if not USAGE_ONLY.fullmatch(each)]
     if name in PROCEDURES:
         yield f"See the [guide](../{PROCEDURES[name]})."
-    elif not is_group and examples != [f"zdynamo {name}"]:
+    elif not is_group:
         yield from example_blocks(name, examples)
 
 

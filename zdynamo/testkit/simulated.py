@@ -218,12 +218,12 @@ class SimulatedCluster:
         self.simulation.network.heal()
 
     def kill(self, name: str) -> None:
-        """Crash a node, like `kill -9`. Committed writes survive."""
+        """Crash a node, like `kill -9`. Committed writes survive, and uncommitted work is lost."""
         self._record_fault(f"kill {self._running(name)}")
         self.simulation.kill(name)
 
     def stop(self, name: str) -> None:
-        """Stop a node gracefully, like SIGTERM."""
+        """Stop a node gracefully, like SIGTERM. Use `wait_until_down` to wait until its peers notice."""
         self._record_fault(f"stop {self._running(name)}")
         self.simulation.stop(name)
 
@@ -247,7 +247,7 @@ class SimulatedCluster:
         self.simulation.resume(name)
 
     def start(self, name: str, *, empty: bool = False) -> None:
-        """Restart a stopped node. If `empty` is True, erase its data first."""
+        """Restart a stopped node without waiting for it to be ready. If `empty` is True, erase its data first."""
         self._known(name)
         if name in self.simulation.nodes:
             raise ValueError(f"the node {name} is running: stop it first")
