@@ -27,6 +27,7 @@ PROCEDURES = {
     "top": "operations/monitoring.md#busiest-keys-and-clients",
     "health": "operations/monitoring.md#health",
     "slowlog": "operations/monitoring.md#slow-requests",
+    "join": "operations/scale-and-replace.md#add-a-node",
     "leave": "operations/scale-and-replace.md#decommission-a-node",
     "remove": "operations/scale-and-replace.md#remove-a-failed-node",
     "plan": "operations/scale-and-replace.md#add-a-node",
@@ -45,8 +46,8 @@ PROCEDURES = {
 # Other pages have the facts of these commands' help texts, so this one shows only the summary and the options.
 SUMMARIZED = (
     "load", "import", "bucket create", "bucket set", "bucket recover", "increment", "append", "transact", "lock",
-    "counter", "set", "map", "slowlog", "placement", "restore", "upgrade finalize", "keygen", "token", "playground",
-    "simulate",
+    "counter", "set", "map", "slowlog", "join", "remove", "placement", "restore", "compact", "upgrade finalize",
+    "keygen", "token", "playground", "simulate",
 )  # fmt: skip
 ALL_FAULTS = re.compile(r"(?<=Default: all )of kill, .*\.$")
 FAULTS_LINK = "[faults](../../zdynamo/simulation/README.md#faults)."

@@ -37,8 +37,8 @@ LIKE_NAMESAKE = re.compile(r"[^.]+, like `\w+\.\w+`\.")
 # The table of exceptions replaces these parts of docstrings.
 CLIENT_ERRORS = re.compile(r"A failed request raises a subclass .*?raises TypeError\.\n\n", re.DOTALL)
 SEE_OTHER_ARGUMENTS = re.compile(r" The other arguments are the same as for `(get|put|delete)`\.")  # All are common.
-SEE_CLIENT_ERRORS =  " `Client` lists the subclasses."
-MISUSE = re.compile(r"- `(TypeError|ValueError)`: .*")  # The introduction covers these, whose messages name the mistake.
+SEE_CLIENT_ERRORS = " `Client` lists the subclasses."
+MISUSE = re.compile(r"- `(TypeError|ValueError)`: .*")  # The introduction covers these.
 EXAMPLE = re.compile(r"\*\*Example:\*\*\n\n```python\n.*?```", re.DOTALL)
 # A link to the guide replaces the examples of these methods of `Client`.
 GUIDES = {
