@@ -93,7 +93,7 @@ spec:
     metadata:
       labels: {app: zdynamo}
     spec:
-      # Otherwise Kubernetes sets ZDYNAMO_HTTP_PORT, which a node rejects as a misspelt setting.
+      # Otherwise Kubernetes sets variables such as ZDYNAMO_HTTP_PORT, which resemble settings.
       enableServiceLinks: false
       automountServiceAccountToken: false
       # Includes the preStop hook.
