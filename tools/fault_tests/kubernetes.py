@@ -47,13 +47,15 @@ def run(options: Options) -> Result:
         if options.only and not_run:
             raise WrongUsage("; ".join(f"{name} needs {needs}" for name, needs in not_run.items()))
         on_failure.callback(keep_evidence, cluster)
-        cluster.install()
+        runnable = selected.keys() - not_run.keys()
+        # A new cluster starts at its release's highest feature level, from which it cannot roll back.
+        cluster.install(options.previous_image if "upgrade" in runnable else options.image)
         with cluster.workload():
             for procedure, needs in selected.values():
                 if needs in available:
                     procedure(cluster)
             note("reading all keys")
-            cluster.tell_workload("restored" if "restore" in selected.keys() - not_run.keys() else "finish")
+            cluster.tell_workload("restored" if "restore" in runnable else "finish")
         cluster.sh("kubectl exec client -- cat history.jsonl >history.jsonl")
         verdict = judge(history.read(folder / "history.jsonl"))
         problems = verdict.violations + find_failed_calls(cluster.calls)

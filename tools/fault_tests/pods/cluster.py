@@ -71,12 +71,13 @@ class Cluster:
         self.until(f"[ $(kubectl get pods -l app=zdynamo | grep -c '1/1 *Running') = {pods} ]")
         self.until(f"[ $(admin members | grep -c alive) = {pods} ] && admin safe stop zdynamo-2")
 
-    def install(self) -> None:
+    def install(self, node_image: str) -> None:
         """Install the manifests with small volumes, under a quota and the strictest pod policy."""
         note(f"installing in the namespace {self.namespace}")
         for manifest in (self.options.checkout / "configs/deploy/kubernetes").glob("*.yaml"):
             shutil.copy(manifest, self.folder)
-            self.edit(manifest.name, "zdynamo:latest", self.options.image)
+            image = node_image if manifest.name == "zdynamo.yaml" else self.options.image
+            self.edit(manifest.name, "zdynamo:latest", image)
             self.edit(manifest.name, r"storage: \d+Gi", "storage: 1Gi")
         self.sh(SELECT_NAMESPACE.replace("storage", self.namespace))
         self.sh(f"kubectl label namespace {self.namespace} pod-security.kubernetes.io/enforce=restricted")

@@ -1,5 +1,6 @@
 """The procedures of the manual, and the faults that call for them. Each begins with three healthy pods."""
 
+import re
 from collections.abc import Callable
 
 from deployment import CheckFailed, read_commands
@@ -22,10 +23,14 @@ def restart(cluster: Cluster) -> None:
 
 
 def upgrade(cluster: Cluster) -> None:
-    with cluster.step("rollback"):
-        cluster.sh(SET_IMAGE.replace("REGISTRY/zdynamo:VERSION", cluster.options.previous_image))
-    with cluster.step("upgrade"):
-        cluster.sh(SET_IMAGE.replace("REGISTRY/zdynamo:VERSION", cluster.options.image) + "admin upgrade status")
+    """Upgrade a cluster of the previous release, roll it back, upgrade it again, and finalize."""
+    previous, current = cluster.options.previous_image, cluster.options.image
+    for step, image in ("upgrade", current), ("rollback", previous), ("upgrade", current):
+        with cluster.step(step):
+            cluster.sh(SET_IMAGE.replace("REGISTRY/zdynamo:VERSION", image) + "admin upgrade status")
+    cluster.edit("zdynamo.yaml", re.escape(previous), current)
+    with cluster.step("finalize"):
+        cluster.sh("admin upgrade finalize")
 
 
 def drain(cluster: Cluster) -> None:
@@ -131,8 +136,8 @@ def _victims(cluster: Cluster) -> list[tuple[str, str]]:
 
 # In the order in which they run, each with what it needs besides three machines.
 PROCEDURES: dict[str, tuple[Callable[[Cluster], None], str]] = {
-    "restart": (restart, ""),
     "upgrade": (upgrade, "--previous-image"),
+    "restart": (restart, ""),
     "drain": (drain, "the throwaway cluster"),
     "scale": (scale, "five machines"),
     "replace-volume": (replace_volume, ""),
