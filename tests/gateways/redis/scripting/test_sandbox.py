@@ -1,6 +1,7 @@
 """The environment of a script, and the cases in which the gateway differs from Redis."""
 
 import gc
+from collections import Counter
 from itertools import pairwise
 from pathlib import Path
 
@@ -234,3 +235,37 @@ def test_the_types_of_resp3_reach_the_gateway():
     received = decode_reply(encode_reply(reply(source)))
 
     assert received == [SetReply([b"a"]), {b"b": Status(b"c")}, Verbatim(b"d")]
+
+
+def draw(source, seed):
+    return run_script(Call(parse_script(source.encode()), seed=seed), {}, NOW_MS)[1]
+
+
+def test_every_run_of_a_call_draws_the_same_numbers():
+    source = "return {tostring(math.random()), math.random(1e9), math.random(-1e9, 0)}"
+
+    assert draw(source, seed=1) == draw(source, seed=1) != draw(source, seed=2)
+
+
+@pytest.mark.parametrize(
+    ("expression", "values"),
+    [
+        ("math.floor(3 * math.random())", [0, 1, 2]),
+        ("math.random(3)", [1, 2, 3]),
+        ("math.random('-1', 1.9)", [-1, 0, 1]),
+    ],
+)
+def test_random_numbers_are_uniform_within_their_bounds(expression, values):
+    counts = Counter(draw(f"local all = {{}} for i = 1, 3000 do all[i] = {expression} end return all", seed=1))
+
+    assert sorted(counts) == values and min(counts.values()) > 900
+
+
+def test_a_script_can_seed_its_random_numbers():
+    source = "math.randomseed(%d) return math.random(1e9)"
+
+    assert draw(source % 7, seed=1) == draw(source % 7, seed=2) != draw(source % 8, seed=2)
+
+
+def test_an_empty_interval_is_an_error_of_the_script():
+    assert b"user_script:1: bad argument #1 to 'random' (interval is empty)" in reply("local n = math.random(0)").text

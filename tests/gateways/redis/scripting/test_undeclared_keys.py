@@ -95,6 +95,12 @@ def test_a_key_can_depend_on_a_random_member(client):
     assert client.call("EXISTS", *{b"job:" + id for id in ids}) == 8
 
 
+def test_a_key_can_depend_on_a_random_number(client):
+    key = client.call("EVAL", "local key = 'id:' .. math.random(1e9) redis.call('SET', key, 1) return key", 0)
+
+    assert client.call("GET", key) == b"1"
+
+
 def test_a_script_beyond_the_limit_of_a_transaction_writes_nothing(client):
     pipeline(client, ("SET", "large:0", "old"), ("SADD", "large", *(f"large:{n}" for n in range(TRANSACTION_KEYS_MAX))))
 

@@ -28,6 +28,7 @@ from zdynamo.gateways.redis.database.buckets import bucket_of
 from zdynamo.gateways.redis.database.context import (
     JOB_OPERATIONS_MAX,
     TIMED_OUT,
+    TOO_SLOW,
     Context,
     MissingKeys,
     needs_time,
@@ -137,7 +138,10 @@ class Transaction(TransactionCalls):
         self, read: Callable[[list[Key]], StepsTo[list[Read]]], run: Run | None = None
     ) -> Sequence[Reply] | None:
         """Read the keys and call `_apply`, until no script uses a further key."""
+        give_up_ms = (monotonic.now_ms() + self._due_ms) // 2  # The commands that wait behind these need time too.
         for discoveries in range(DISCOVERIES_MAX):
+            if discoveries and monotonic.now_ms() > give_up_ms:
+                raise Unavailable(TOO_SLOW)
             reads = await self._context.client.run_steps(read(self._keys))
             if discoveries:  # A run reads only the new keys.
                 self._count_bytes(sum(self._sizes.values()))

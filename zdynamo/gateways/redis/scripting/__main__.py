@@ -5,7 +5,6 @@ SIGPROF, which works even during a long call of a C function. The process also e
 stream closes, so it outlives the gateway by at most one script.
 """
 
-import secrets
 import signal
 import sys
 from collections.abc import Iterator
@@ -15,7 +14,7 @@ from zdynamo.gateways.redis.commands.entry import decode_state, encode_state
 from zdynamo.gateways.redis.replies import Error
 from zdynamo.gateways.redis.scripting import messages
 from zdynamo.gateways.redis.scripting.messages import HEADER, Request, Response
-from zdynamo.gateways.redis.scripting.sandbox import run_script, seed_random
+from zdynamo.gateways.redis.scripting.sandbox import run_script
 
 STALL_S = 60  # A script that blocks without using CPU time, which takes a bug, ends the process after this.
 OVERDUE = Error(b"TRYAGAIN the script timed out before it could start: other scripts are slow or too many")
@@ -25,7 +24,6 @@ def main(cpu_limit_s: float) -> None:
     for number in (signal.SIGPROF, signal.SIGALRM, signal.SIGPIPE):
         signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())  # The mask of the gateway's thread is inherited.
-    seed_random(secrets.randbits(31))
     for request in _requests():
         for response in _responses(request, cpu_limit_s):
             sys.stdout.buffer.write(response)

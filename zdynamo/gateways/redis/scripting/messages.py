@@ -28,7 +28,7 @@ class Call(Struct, frozen=True, array_like=True):
     only_compiles: bool = False  # If true, the script does not run, and the reply is None or its syntax error.
     time_us: int = 0  # The Unix time that TIME returns.
     further_keys: Arguments = ()  # The request has their states too, because an earlier run has used them.
-    seed: int = 0  # Of commands such as SPOP. Each run makes the same choices, which may determine its keys.
+    seed: int = 0  # Of SPOP and `math.random`. Each run makes the same choices, which may determine its keys.
 
     @property
     def known_keys(self) -> set[bytes]:

@@ -1,8 +1,9 @@
 -- The environment of a script. Each script has its own runtime, so changes to the libraries affect no other script.
 -- The Python callbacks are reachable only as upvalues, which a script cannot read without the debug library.
 
-local cjson_bytecode, on_command, on_unsupported, on_sha1hex, limit_memory, memory_bytes_max = ...
-local format, getinfo, match = string.format, debug.getinfo, string.match
+local cjson_bytecode, on_command, on_unsupported, on_sha1hex, limit_memory, memory_bytes_max, state1, state2 = ...
+local floor, format, getinfo, gsub, match = math.floor, string.format, debug.getinfo, string.gsub, string.match
+local c_random, c_randomseed = math.random, math.randomseed
 
 local ARGUMENT_ERROR = "ERR Lua redis lib command arguments must be strings or integers"
 local OUT_OF_MEMORY = "not enough memory" -- Lua's own error for a failed allocation.
@@ -162,6 +163,29 @@ local function protected_results(succeeded, ...)
     return true, ...
   end
   return false, error_text((...)) or (...)
+end
+
+-- Every run of a call must draw the same numbers, or the runs that are repeated would bias them. C's generator has only
+-- a 32-bit seed, so random IDs would collide. This is L'Ecuyer's combined generator, whose products fit a double.
+function math.random(...)
+  local is_valid, problem = pcall(c_random, ...)
+  if not is_valid then
+    raise((gsub(problem, "'%?'", "'random'")))
+  end
+  state1 = state1 * 40014 % 2147483563
+  state2 = state2 * 40692 % 2147483399
+  local fraction = (state1 - state2) % 2147483562 / 2147483562
+  local first, last = ...
+  if not first then
+    return fraction
+  end
+  local low, high = last and floor(first) or 1, floor(last or first)
+  return low + floor(fraction * (high - low + 1))
+end
+
+function math.randomseed(seed)
+  c_randomseed(seed)
+  state1, state2 = c_random(2 ^ 30), c_random(2 ^ 30)
 end
 
 string.dump = function() unsupported("string.dump") end

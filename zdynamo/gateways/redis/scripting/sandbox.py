@@ -66,11 +66,6 @@ def run_script(call: Call, states: States, now_ms: int) -> tuple[States, Reply, 
     return states, Error(failure.text), execution.restrictions, execution.missing_keys
 
 
-def seed_random(seed: int) -> None:
-    """Seed `math.random`, whose state belongs to the process."""
-    _new_runtime().globals().math.randomseed(seed)
-
-
 def _new_runtime() -> Any:
     return LuaRuntime(encoding=None, register_eval=False, register_builtins=False, attribute_filter=_deny, max_memory=0)
 
@@ -104,7 +99,9 @@ class _Execution:
         """Return the script's reply. Raises: CommandError if its writes must be discarded."""
         lua, call = self.lua, self._call
         callbacks = self._on_command, self._on_unsupported, sha_of, self._limit_memory
-        run, rawget = lua.execute(_bytecode_of("sandbox.lua"), _bytecode_of("cjson.lua"), *callbacks, MEMORY_BYTES_MAX)
+        random_state = random.randint(1, 2**30), random.randint(1, 2**30)
+        arguments = _bytecode_of("cjson.lua"), *callbacks, MEMORY_BYTES_MAX, *random_state
+        run, rawget = lua.execute(_bytecode_of("sandbox.lua"), *arguments)
         keys, values = lua.table_from(call.keys), lua.table_from(call.values)
         outcome, value, line = run(call.script.body, keys, values, call.only_compiles)
         if self._fatal:
