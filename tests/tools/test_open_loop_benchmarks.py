@@ -9,12 +9,13 @@ from harness.runner import parse_options, to_document
 from msgspec.structs import asdict, replace
 
 from zdynamo.cli.console import WrongUsage
+from zdynamo.protocol.admin import SlowEntry
 from zdynamo.protocol.client import DescribeNode, Put
 
 FIGURES = asdict(summarize(Trace([Call(0, 0.03)], [(0, 1)]), Usage(0), Usage(1, nodes_s={1: 0.3})))
 JOIN = service_level.Row(
     **FIGURES, system="zdynamo", work="join", keys=9, ops_s=500, state="done", undisturbed_p50_ms=1,
-    undisturbed_p99_ms=2,
+    undisturbed_p99_ms=2, gets=service_level.Percentiles(1, 2, 3), puts=service_level.Percentiles(4, 5, 6), slow_log=[],
 )  # fmt: skip
 
 
@@ -48,6 +49,25 @@ def test_every_repetition_of_a_put_is_an_attempt_but_a_probe_is_not():
     assert counter.by_call() == [(1, 3)]
 
 
+def test_a_stall_of_the_puts_does_not_appear_in_the_percentiles_of_the_gets():
+    trace = Trace([Call(0, 0.002), Call(0, 0.6, is_put=True)])
+
+    gets, puts = (service_level.percentiles_of(trace, Usage(0), Usage(1), is_put=each) for each in (False, True))
+
+    assert (gets.p999_ms, puts.p999_ms) == (2, 600)
+
+
+def test_the_section_names_the_longest_stall_of_the_measurement_and_not_one_of_the_warm_up():
+    warm_up = SlowEntry(9_000, 900, "a", ("node",), "stall")
+    short = SlowEntry(11_000, 120, "b", ("peer a",), "stall")
+    long = SlowEntry(9_900, 640, "a", ("disk", "node"), "put")
+
+    row = replace(JOIN, slow_log=service_level.longest_since(10, [warm_up, short, long]))
+
+    assert row.slow_log == [long, short]
+    assert "| 640, disk |" in "\n".join(render(service_level.Result(9, [JOIN, row])))
+
+
 def test_only_this_checkout_must_meet_the_service_level_but_all_must_begin_the_work():
     bad = replace(JOIN, state="waiting", p999_ms=300, errors={"Overloaded": 2})
 
@@ -65,7 +85,7 @@ def test_good_rounds_do_not_hide_a_bad_one():
 
     assert "| Join, unfinished | Missed |" in text
     assert "Unfinished work was still running" in text
-    assert "| 30 (30 to 900) | 0 |" in text
+    assert "| 30 (30 to 900) | 3 (3 to 3) | 6 (6 to 6) | 0 |" in text
 
 
 def test_the_section_omits_a_baseline_and_names_an_aborted_situation():
@@ -73,7 +93,7 @@ def test_the_section_omits_a_baseline_and_names_an_aborted_situation():
 
     text = "\n".join(render(service_level.Result(9, rows, aborted=["kill"])))
 
-    assert "| Join | Met | 1 | 30 | 30 | 30 | 0 | 0 + 0.3 |" in text
+    assert "| Join | Met | 1 | 30 | 30 | 30 | 3 | 6 | 0 | 0 + 0.3 | - |" in text
     assert 'The situation "kill" ended with an error' in text
 
 

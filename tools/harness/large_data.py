@@ -69,7 +69,7 @@ def prepare_data(cache: Path, keys: int, python: str) -> Path:
         shutil.rmtree(unfinished, ignore_errors=True)
         with large_cluster("keys", keys=keys, keep=unfinished / "live", python=python) as cluster:
             start_and_count(cluster, keys)
-        shutil.copytree(unfinished / "live", unfinished / "saved")
+        shutil.copytree(unfinished / "live", unfinished / "saved", copy_function=_copy_file)
         unfinished.rename(data)
     return data
 

@@ -53,6 +53,7 @@ class Call(Struct, array_like=True, gc=False):
     ended_s: float
     error: str = ""
     lag_s: float = 0.0  # How long after `due_s` this process started the call.
+    is_put: bool = False
 
     @property
     def latency_s(self) -> float:
@@ -133,8 +134,9 @@ class Sender:
     async def _call(self, due_s: float) -> None:
         key = b"key-%07d" % self._random.randrange(self._keys)
         lag_s = time.monotonic() - due_s
-        error = await self._request(next(self._is_put), key)
-        self.calls.append(Call(due_s, time.monotonic(), error, lag_s))
+        is_put = next(self._is_put)
+        error = await self._request(is_put, key)
+        self.calls.append(Call(due_s, time.monotonic(), error, lag_s, is_put))
 
 
 @asynccontextmanager

@@ -1,6 +1,7 @@
 """Renders the result of `tools/bench.py service-level`."""
 
 from collections.abc import Iterator
+from operator import attrgetter
 from statistics import median
 
 from harness.output import format_figure, format_table
@@ -15,11 +16,15 @@ wait for fsync. Latencies are in milliseconds."""
 METHOD = """Each situation is measured {times}, on a new copy of the data. A failed request also misses the service
 level. In a compaction, all nodes rewrite their whole stores at the same time. A wave lasts from the expiry time until
 every node has removed its keys. A join lasts from the start of a fourth node until the former owners have removed the
-partitions that moved."""
+partitions that moved. The last column has the longest entry of the nodes' slow logs, and its main cause."""
 UNFINISHED = "Unfinished work was still running when the measurement ended."
 MACHINE = """The cores are those of the client plus those of the nodes. Other processes used at most {other:.2f} cores,
 and the hypervisor withheld at most {stolen:.2f}."""
-HEADER = ["Situation", "Service level", "Seconds", "p50", "p99", "p99.9", "Failed", "Cores"]
+FIGURES = {
+    "Seconds": "seconds", "p50": "p50_ms", "p99": "p99_ms", "p99.9": "p999_ms", "Gets: p99.9": "gets.p999_ms",
+    "Puts: p99.9": "puts.p999_ms",
+}  # fmt: skip
+HEADER = ["Situation", "Service level", *FIGURES, "Failed", "Cores", "Slow log"]
 SITUATIONS: dict[Work, str] = {
     "healthy": "Healthy",
     "compaction": "Compaction",
@@ -49,7 +54,7 @@ def render(result: Result) -> Iterator[str]:
 
 def _format_row(rounds: list[Row]) -> list[str]:
     def values(field: str) -> list[float]:
-        return [getattr(row, field) for row in rounds]
+        return [attrgetter(field)(row) for row in rounds]
 
     situation = SITUATIONS[rounds[0].work].format(keys=rounds[0].keys)
     failed = sum(values("failed"))
@@ -60,6 +65,11 @@ def _format_row(rounds: list[Row]) -> list[str]:
         verdict = "Unknown"
     elif "running" in states:
         situation += ", unfinished"
-    figures = (format_figure(values(field)) for field in ("seconds", "p50_ms", "p99_ms", "p999_ms"))
+    figures = (format_figure(values(field)) for field in FIGURES.values())
     cores = " + ".join(format_figure(median(values(field))) for field in ("client_cores", "node_cores"))
-    return [situation, verdict, *figures, f"{failed:,}", cores]
+    return [situation, verdict, *figures, f"{failed:,}", cores, _format_longest_entry(rounds)]
+
+
+def _format_longest_entry(rounds: list[Row]) -> str:
+    longest = max((entry for row in rounds for entry in row.slow_log), key=attrgetter("duration_ms"), default=None)
+    return f"{format_figure(longest.duration_ms)}, {longest.waited_for[0]}" if longest else "-"
