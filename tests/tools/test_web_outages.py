@@ -80,7 +80,7 @@ def test_django_ignores_cache_errors_with_and_without_the_deadline_of_the_guide(
     exec(plan_sites([read_recipe("django")])[site].code, settings)
 
     options = settings["CACHES"]["default"]["OPTIONS"]
-    assert options["IGNORE_EXCEPTIONS"]
+    assert options["IGNORE_EXCEPTIONS"] and options["BUCKET"]
     assert ("DEADLINE_MS" in options) == has_deadline
 
 

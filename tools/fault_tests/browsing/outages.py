@@ -34,7 +34,7 @@ OUTAGES: dict[Outage, Failure] = {
 }
 BEFORE_SECONDS = 2.0  # The load starts this long before an outage.
 AFTER_SECONDS = 7.0  # It continues for this long after the store's recovery.
-ONLY_IGNORE_EXCEPTIONS = 'CACHES["default"]["OPTIONS"] = {"IGNORE_EXCEPTIONS": True}\n'
+ONLY_IGNORE_EXCEPTIONS = 'CACHES["default"]["OPTIONS"]["IGNORE_EXCEPTIONS"] = True\n'
 MEDIAN_COLUMNS: dict[Kind, str] = {"plain": "Plain", "cache": "Cache", "session": "Session"}
 COLUMNS = ("Site", "Outage", *MEDIAN_COLUMNS.values(), "Slowest plain", "Recovery", "Killed workers", "Logouts")
 
