@@ -57,8 +57,8 @@ def is_model(kind: object) -> bool:
     return isinstance(kind, type) and hasattr(kind, "model_dump") and hasattr(kind, "model_validate")
 
 
-def is_pydantic(kind: type) -> bool:
-    return hasattr(kind, "__pydantic_fields_set__")
+# Cached, because it runs for every field, and `hasattr` is slow if a class lacks the attribute.
+is_pydantic: Callable[[type], bool] = lru_cache(lambda kind: hasattr(kind, "__pydantic_fields_set__"))
 
 
 def read_field(value: Any, name: str) -> Any:
